@@ -4,7 +4,7 @@ import { useAction, useLive } from "./api.js";
 import { Card, Live, Problem } from "./parts.js";
 import { html } from "./preact.js";
 
-const FAULTS = [["killed", "Kill", "Restart"], ["frozen", "Freeze", "Thaw"], ["cut", "Cut off", "Heal"]];
+const FAULTS = [["killed", "Kill", "Restart"], ["frozen", "Freeze", "Thaw"], ["cut", "Partition", "Heal"]];
 
 export function Faults() {
   const nodes = useLive("demo");

@@ -1,4 +1,4 @@
-// The picture of the mesh: members on a ring, their links, and those that cannot be reached beyond a cut.
+// The picture of the mesh: members on a ring, their links, and those that cannot be reached beyond a partition.
 
 import { duration, shorten } from "./format.js";
 import { toneOf, useWidth } from "./parts.js";
@@ -27,7 +27,7 @@ function ring(members, { x, y, width, height }, isFew) {
   });
 }
 
-/** The places of all members, the height of the picture, and the line of the cut if there is one. */
+/** The places of all members, the height of the picture, and the line of the partition if there is one. */
 function layout(members, width) {
   const beyond = members.filter((each) => each.condition === "unreachable");
   const here = members.filter((each) => !beyond.includes(each));
@@ -44,7 +44,7 @@ function layout(members, width) {
   return { height, isFew, far, isStacked, nodes: [...ring(here, near, isFew), ...ring(beyond, far, isFew)] };
 }
 
-function Cut({ far, isStacked }) {
+function Partition({ far, isStacked }) {
   const teeth = Math.ceil((isStacked ? far.width : far.height) / 14);
   const points = Array.from({ length: teeth + 1 }, (_, at) => {
     const across = at % 2 ? 5 : -5;
@@ -54,7 +54,7 @@ function Cut({ far, isStacked }) {
   return html`<g class="cut">
     <polygon points="${points} ${corners}" />
     <polyline points=${points} />
-    <text x=${far.x + 18} y=${far.y + 28}>Cut off</text>
+    <text x=${far.x + 18} y=${far.y + 28}>Unreachable</text>
   </g>`;
 }
 
@@ -96,7 +96,7 @@ export function Graph({ topology, chosen }) {
     ${width > 0 &&
     html`<svg width=${width} height=${height} class=${`${isFew ? "few" : "many"} ${focus ? "focused" : ""}`}
       role="img" aria-label="The members and their links. The table of members has the same facts.">
-      ${far && html`<${Cut} far=${far} isStacked=${isStacked} />`}
+      ${far && html`<${Partition} far=${far} isStacked=${isStacked} />`}
       ${links.map(
         (each) => html`<path key=${each.ends.join()} d=${each.path}
           class="link ${each.isFocused ? "near" : ""} ${each.isDoubted ? "doubted" : ""}" />`,

@@ -65,7 +65,7 @@ function Trouble({ members }) {
   const [beyond, crashed] = [named("unreachable"), named("crashed")];
   return html`${beyond.length > 0 &&
     html`<${Notice} tone="bad">
-      <b>Cut off: <bdi>${names(beyond)}</bdi>.</b> The network is cut, or ${beyond.length > 1 ? "they are" : "it is"}
+      <b>Unreachable: <bdi>${names(beyond)}</bdi>.</b> The network is partitioned, or ${beyond.length > 1 ? "they are" : "it is"}
       ${" "}frozen or without power. This page shows only this side.
     <//>`}
     ${crashed.length > 0 &&

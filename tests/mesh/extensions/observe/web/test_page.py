@@ -44,7 +44,7 @@ async def tab(devtools: str) -> AsyncIterator[Tab]:
         yield opened
 
 
-async def test_a_kill_a_cut_and_a_heal_appear(tab: Tab) -> None:
+async def test_a_kill_a_partition_and_a_heal_appear(tab: Tab) -> None:
     async with Cluster() as cluster:
         playground = Playground(cluster, ("ann", "ben", "cal"))
         await playground.start()
@@ -52,7 +52,7 @@ async def test_a_kill_a_cut_and_a_heal_appear(tab: Tab) -> None:
             await tab.open(str(url))
             await tab.counts(".graph .rtt", 3)  # one of the links is not ann's own
 
-            await tab.use("[aria-label='Cut off cal']")
+            await tab.use("[aria-label='Partition cal']")
             await tab.shows(".graph [data-condition=unreachable]", "cal")
             await tab.counts(".graph .cut", 1)
             await tab.counts(".graph .link", 1)
