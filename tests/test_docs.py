@@ -234,7 +234,8 @@ class Reader:
         for _ in range(comment.count("Ctrl-C") + comment.count("Ctrl-C in both")):
             interrupted = self.running.pop()
             self.press_ctrl_c(interrupted)
-            interrupted.communicate()
+            last_words, _ = interrupted.communicate()
+            assert "Traceback" not in last_words, last_words
         return output
 
     def succeeds(self, command: str) -> bool:

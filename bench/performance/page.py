@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench.performance.run import ROOT, US, Run
 
-README_TABLE = re.compile(r"^\| what \| measured \|\n(?:\|.*\n)+", re.MULTILINE)
+README_TABLE = re.compile(r"^\| what \| gossamer \| peer \| \|\n(?:\|.*\n)+", re.MULTILINE)
 
 
 def texts(run: Run) -> dict[Path, str]:
