@@ -223,6 +223,12 @@ class RabbitBroker(Broker):
             with _as_ours():
                 await self._consumer.acknowledge(records)
 
+    async def acknowledge_confirmed(self, records: Sequence[Record]) -> Sequence[Record]:
+        if self.is_durable:
+            with _as_ours():
+                await self._consumer.acknowledge(records, confirm=True)
+        return records
+
     async def reject_record(self, record: Record) -> None:
         with _as_ours():
             await self._consumer.reject(record)

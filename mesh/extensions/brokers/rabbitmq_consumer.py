@@ -96,7 +96,9 @@ class QueueConsumer:
         self._arrived_bytes -= sum(map(size_of, records))
         return records
 
-    async def acknowledge(self, records: Sequence[Record], *, waits_for_socket: bool = True) -> None:
+    async def acknowledge(
+        self, records: Sequence[Record], *, waits_for_socket: bool = True, confirm: bool = False
+    ) -> None:
         # A second acknowledgement of one delivery would close the channel.
         if not records or records[-1].receipt.tag not in self._unsettled:
             return
@@ -107,6 +109,9 @@ class QueueConsumer:
             self._check()
             # A queue is one partition, so all earlier deliveries of this channel are finished too.
             await self._channel.basic_ack(last.tag, multiple=True, wait=waits_for_socket)
+            if confirm:
+                # An acknowledgement has no reply, but a channel handles its methods in order. This one changes nothing.
+                await self._channel.basic_qos(prefetch_count=self._prefetch)
             self._forget(records)
 
     async def reject(self, record: Record) -> None:

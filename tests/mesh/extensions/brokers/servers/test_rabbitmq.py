@@ -17,6 +17,7 @@ from mesh.extensions.brokers.ends import DRIVERS
 from mesh.extensions.connections.supervisor import Supervisor
 from tests.mesh.extensions.brokers.servers.support import Place, bodies, driver, numbered, open_place, take, until
 from tests.services import RabbitMQ, free_port, need_client
+from tests.transport.sockets import Proxy
 
 pytestmark = pytest.mark.services
 
@@ -56,6 +57,21 @@ async def test_a_deleted_queue_is_an_error_on_both_sides(place: Place) -> None:
             await sender.send(numbered(range(1)))
         with pytest.raises(AdapterError, match=r"cancelled.*consumer"):
             await take(receiver, 1)
+
+
+async def test_an_acknowledgement_counts_as_confirmed_only_after_a_reply(place: Place, rabbitmq: RabbitMQ) -> None:
+    """A route to a topic publishes after that. During a partition, the server would deliver the record again."""
+    async with place.connect() as sender:
+        await sender.send(numbered(range(1)))
+    async with Proxy(rabbitmq.port) as proxy, driver(f"amqp://{proxy.address}?queue={place.plain.name}") as receiver:
+        await receiver.subscribe(10)
+        records = await take(receiver, 1)
+        proxy.allow(0)
+        confirming = asyncio.create_task(receiver.acknowledge_confirmed(records))
+        early, _ = await asyncio.wait([confirming], timeout=0.5)
+        proxy.allow(None)
+        assert not early
+        assert await confirming == records
 
 
 async def test_a_full_queue_is_an_error_and_no_refusal(place: Place, rabbitmq: RabbitMQ) -> None:
