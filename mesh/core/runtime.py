@@ -230,7 +230,7 @@ class Runtime:
             local=self._create_local_state(services),
             is_connecting=lambda member: self.dialer.is_progressing(member),
         )
-        self.dialer = self._create_dialer(config, boot)
+        self.dialer: Dialer = self._create_dialer(config, boot)
         self.delivery = self._create_delivery(config, registry, durable, incarnation)
         self.tunnel = Tunnel(
             env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space

@@ -577,7 +577,9 @@ class HyParView:
 
         Members that are down are retried too. They may be behind a partition, which heals only if one side dials.
         """
-        self._expects_dials = self.is_busy and now < self._growing_until
+        # The nodes return to their full target in the order of their keys, or all would dial at the same moment.
+        own_turn_ns = GROWING_NS * self.me[0] // 256
+        self._expects_dials = self.is_busy and now < self._growing_until + own_turn_ns
         first_ns = int(self._config.retry_first_s * SECOND)
         give_up_ns = int(self._config.give_up_s * SECOND)
         retry_min_s, _ = self._config.retry_s

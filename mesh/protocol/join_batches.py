@@ -24,6 +24,7 @@ JOINS = ("swim", "joins")  # the timer that ends the wait
 BUSY_NS = 10 * SECOND  # guess: how long a node counts as busy after its event loop was late
 INTERVAL_PER_MEMBER_NS = 10 * MILLISECOND  # the interval grows with the mesh, as the cost of a batch does
 INTERVAL_NS_MAX = 3 * SECOND
+BURST_NS = 30 * SECOND  # guess: how long after a batch the new members still open their links
 WAITING_MAX = 2048  # records, of at most 4 KiB each; more end the wait
 
 
@@ -34,6 +35,7 @@ class JoinBatches:
         self._roster = roster
         self._table = roster.table
         self._busy_until = 0
+        self._burst_until = 0
         self._next_at = 0  # when the interval ends
         self._waiting: dict[NodeId, list[bytes]] = {}  # by the peer that sent them; not verified yet
 
@@ -43,6 +45,10 @@ class JoinBatches:
     def is_busy(self, now: int) -> bool:
         return now < self._busy_until
 
+    def is_in_burst(self, now: int) -> bool:
+        """Whether this node is busy, and members have recently joined faster than it took them in."""
+        return now < self._burst_until and self.is_busy(now)
+
     def on_records(self, peer: NodeId, records: Collection[bytes], now: int) -> list[RosterEffect]:
         if self._table.size <= MEMBERS_FEW or not (self.is_busy(now) or self._waiting):
             return self.release(now) + self._roster.on_records(peer, records, now)
@@ -51,6 +57,7 @@ class JoinBatches:
             return self._roster.on_records(peer, records, now)
         has_room = len(records) + sum(map(len, self._waiting.values())) <= WAITING_MAX
         if now < self._next_at and has_room and all(self._may_wait(peer, raw) for raw in unknown):
+            self._burst_until = now + BURST_NS
             is_first = not self._waiting
             self._waiting.setdefault(peer, []).extend(records)
             return [SetTimer(JOINS, self._next_at - now)] if is_first else []

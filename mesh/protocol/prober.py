@@ -187,6 +187,7 @@ class Prober:
         self._rng = rng
         self.watches = watches
         self.health = 0  # Lifeguard's local health score: 0 is healthy, and timeouts are multiplied by 1 + health
+        self._health_min = 0
         self._number = 0  # of the last probe or inquiry
         self._successor: NodeId | None = None
 
@@ -205,7 +206,11 @@ class Prober:
 
     def recover(self) -> None:
         """Lower the health score by one step."""
-        self.health = max(0, self.health - 1)
+        self.health = max(self._health_min, self.health - 1)
+
+    def expect_slow_peers(self, are_expected: bool) -> None:
+        """Keep the health score in the upper half of its range, or let it recover again."""
+        self._health_min = self._config.health_max // 2 if are_expected else 0
 
     # -- links -------------------------------------------------------------------------------------------------------
 

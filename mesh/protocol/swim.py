@@ -490,6 +490,8 @@ class Swim:
 
     def _on_tick(self, now: int) -> list[SwimEffect]:
         out: list[SwimEffect] = [SetTimer(TICK, self._config.tick_ms * MILLISECOND)]
+        # A burst of joins keeps all members busy. A false suspicion would add two floods, and so cause the next one.
+        self._prober.expect_slow_peers(self._joins.is_in_burst(now))
         self._prober.recover()
         for target in self.table.stale(
             now - self._config.forget_s * SECOND, now - self._config.forget_diskless_s * SECOND

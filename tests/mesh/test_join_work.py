@@ -101,7 +101,7 @@ def test_a_busy_node_dials_its_whole_target_only_when_no_more_members_join():
     member = Member(links=1, is_busy=True)
     member.run_for(5)
     assert len(member.dialled()) == 3
-    member.run_for(10)
+    member.run_for(20)
     assert len(member.dialled()) == 5
 
 
@@ -125,6 +125,20 @@ def test_a_hundred_joins_cost_a_busy_member_few_messages_and_an_idle_one_no_dela
     assert len(member.view()) == 1 + KNOWN + 100
     assert member.sent()[Records] <= 7 * (10 if is_busy else 100)
     assert member.sent()[Listen] == 0
+
+
+@pytest.mark.parametrize(("is_busy", "joins", "is_patient"), [(True, 5, True), (True, 1, False), (False, 5, False)])
+def test_only_a_busy_member_in_a_burst_of_joins_waits_longer_for_a_silent_peer(is_busy, joins, is_patient):
+    member = Member(links=8, is_busy=is_busy)
+    member.run_for(1)
+    for other in OTHERS[KNOWN : KNOWN + joins]:
+        member.receive(Records([record(other)]))
+    member.run_for(2)
+    silent = member.peers.pop()
+    member.run_for(5)
+    assert member.stack.is_present(silent) == is_patient
+    member.run_for(10)
+    assert not member.stack.is_present(silent)
 
 
 @given(st.lists(st.tuples(st.sampled_from([1, 1, 2, "down"]), st.integers(0, 7), st.integers(0, 2)), max_size=20))
