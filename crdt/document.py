@@ -139,7 +139,7 @@ class Document(Intake, Objects):
         from crdt.tables.model import stored_form
 
         if not isinstance(values, Mapping):
-            raise InvalidValue(f"defaults are a dict by key, got {type(values).__name__}")
+            raise InvalidValue(f"defaults must be a dict, got {type(values).__name__}")
         tables = {key: table for key, table in values.items() if isinstance(table, dict)}
         records = {(key, id) for key, table in tables.items() for id in table if has_fields(type(table[id]))}
         declared.declare(self, stored_form(dict(values)), records)

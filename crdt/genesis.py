@@ -46,7 +46,7 @@ INCREMENTS_MAX = 1 << 16
 def actor_for(value: dict[str, Value]) -> str:
     """Return the name of the actor that writes ``value``. Raises ``InvalidValue``."""
     if type(value) is not dict:
-        raise InvalidValue(f"a document is a dict, got {type(value).__name__}")
+        raise InvalidValue(f"document must be a dict, got {type(value).__name__}")
     for key in value:
         check_key(key)
     digest = hashlib.blake2b(digest_size=16)
@@ -110,7 +110,7 @@ class _GenesisWriter:
     def _count(self, counter: Counter, total: int) -> None:
         self._increments_left -= abs(total) // AMOUNT_MAX
         if self._increments_left < 0:
-            raise InvalidValue(f"an integer of {total.bit_length()} bits, which no counter would have counted to")
+            raise InvalidValue(f"integer of {total.bit_length()} bits is too large for a counter")
         while total:
             step = max(-AMOUNT_MAX, min(total, AMOUNT_MAX))
             counter += step

@@ -41,14 +41,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def _count(text: str) -> int:
     count = int(text)
     if count < 1:
-        raise ValueError(f"at least one seed, not {count}")
+        raise ValueError(f"must be at least one seed, got {count}")
     return count
 
 
 def _seed(text: str) -> int:
     seed = int(text)
     if not 0 <= seed <= SEED_MAX:
-        raise ValueError(f"a seed is 0 to 2**64-1, not {seed}")
+        raise ValueError(f"seed must be between 0 and 2**64-1, got {seed}")
     return seed
 
 

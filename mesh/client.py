@@ -314,6 +314,6 @@ def _places(join: object) -> tuple[str | Source, ...]:
 def _here() -> tuple[int, asyncio.AbstractEventLoop]:
     if (loop := asyncio._get_running_loop()) is None:
         raise Closed(
-            "this call", "no event loop runs; without asyncio use `with Client(…) as client`, or `.blocking()`"
+            "this call", "no event loop is running; without asyncio use `with Client(…) as client`, or `.blocking()`"
         )
     return os.getpid(), loop

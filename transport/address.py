@@ -40,7 +40,7 @@ def split_address(address: str) -> tuple[str, int]:
     if not (port.isascii() and port.isdigit()):
         raise ValueError(f"{address!r} is not an address: write HOST:PORT, as in {host or 'example'}:{DEFAULT_PORT}")
     if int(port[:9]) > 65535:
-        raise ValueError(f"{address!r} is invalid: a port is at most 65535, and gossamer's default is {DEFAULT_PORT}")
+        raise ValueError(f"{address!r} is invalid: a port must be at most 65535 (default: {DEFAULT_PORT})")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
         if ":" not in host:

@@ -68,7 +68,7 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
     Hostile input costs at most a scan of 256 KiB and briefly about 10 MB, whatever lengths it claims.
     """
     if not 0 < len(raw) <= VALUE_BYTES_MAX:
-        raise ValueRefused(f"a value has 1 to {VALUE_BYTES_MAX} bytes, this one {len(raw)}")
+        raise ValueRefused(f"a value must have 1 to {VALUE_BYTES_MAX} bytes, got {len(raw)}")
     try:
         if raw[0] not in _CONTAINER_HEADS:
             return _decode_plain(raw)
@@ -79,12 +79,12 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
         try:
             value: Value = msgpack.unpackb(raw, strict_map_key=True, ext_hook=_no_extension, max_ext_len=0)
         except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
-            raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
+            raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
         # The check is slow. Skip it if the bytes can hold neither deep nesting, nor a NaN, nor bytes as a key.
         if heads > DEPTH_MAX or _MAY_BE_INVALID.search(raw):
             _check(value, 0, CONTAINERS_MAX, "")
         if _encode(value) != raw:
-            raise ValueRefused("an encoding that is not the canonical one")
+            raise ValueRefused("the encoding is not canonical")
     except ValueRefused:
         if not extended:
             raise
@@ -113,10 +113,10 @@ def decode_extended(raw: bytes) -> Any:
     except ValueRefused:
         raise
     except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
-        raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
+        raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
     check_nesting(value)
     if _encode_unsorted(value) != raw:
-        raise ValueRefused("an encoding that is not the canonical one")
+        raise ValueRefused("the encoding is not canonical")
     return value
 
 
@@ -150,7 +150,7 @@ def _decode_plain(raw: bytes) -> Value:
     try:
         value: Value = _decode(raw)
     except (msgspec.MsgspecError, ValueError) as wrong:
-        raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
+        raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
     kind = type(value)
     if kind is bytes:
         # The length shows whether the header is the shortest one. Encoding again would copy the value.
@@ -168,7 +168,7 @@ def _decode_plain(raw: bytes) -> Value:
         # This is a float, or an extension such as a date. ``encode_value`` refuses extensions and NaN.
         is_canonical = encode_value(value) == raw
     if not is_canonical:
-        raise ValueRefused("an encoding that is not the canonical one")
+        raise ValueRefused("the encoding is not canonical")
     return value
 
 
@@ -242,7 +242,7 @@ def _check_one(value: Any, path: str) -> None:
 
 
 def _no_extension(code: int, data: bytes) -> Value:
-    raise ValueRefused(f"a MessagePack extension (type {code})")
+    raise ValueRefused(f"unsupported MessagePack extension (type {code})")
 
 
 def _scan(raw: bytes) -> None:
@@ -274,7 +274,7 @@ def _scan(raw: bytes) -> None:
         if containers > CONTAINERS_MAX:
             raise ValueRefused(f"a value may have at most {CONTAINERS_MAX} lists and dicts in total")
     if at > end:
-        raise ValueRefused("bytes that end too early")
+        raise ValueRefused("unexpected end of data")
 
 
 # (width, unit) for each first byte from 0xC0 on. The width is that of the field after this byte. The unit is 1 if the

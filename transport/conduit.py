@@ -96,7 +96,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
     def send(self, message: bytes) -> None:
         """Queue one message. Raises ``ValueError`` beyond ``MESSAGE_BYTES_MAX``, for which the peer would hang up."""
         if len(message) > MESSAGE_BYTES_MAX:
-            raise ValueError(f"a message has at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
+            raise ValueError(f"a message must be at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
         if self._reason is None:
             self._send(message, WSMsgType.BINARY)
 
@@ -201,7 +201,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
             self._end("connection lost")
         else:
             # No node sends text, ping or pong. To answer a ping would make reading depend on writing.
-            self._end(f"broke the rule: {message.type.name.lower()} is not spoken here")
+            self._end(f"protocol violation: unexpected {message.type.name.lower()} message")
 
     # -- writing -----------------------------------------------------------------------------------------------------
 

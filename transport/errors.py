@@ -10,13 +10,13 @@ from .compat import UPGRADE_FOR_REPLICAS, UPGRADE_PATH
 from .identity import NodeId
 
 UNKNOWN_NAME = "the name is not known"
-NO_NODE = "who listens there is no node"  # the detail of a dial that a web server has answered
+NO_NODE = "the server is not a gossamer node"  # the detail of a dial that a web server has answered
 CLONE_REMEDY = (
     "stop the copy, and remove node.key and state.db* from its data directory. That deletes the writes, tasks and "
     "blobs that only it has, so save its spaces first with `gossamer export`. "
     "Also remove them before you make an image"
 )
-PROXY_REMEDY = "a proxy in front of a node must pass TCP through, and must not end TLS"
+PROXY_REMEDY = "a proxy in front of a node must pass TCP through, and must not terminate TLS"
 
 
 class TransportError(root.MeshError):
@@ -27,7 +27,7 @@ class PeerFault(TransportError):
     """``peer`` has violated the protocol. The input is counted and dropped, and retrying does not help."""
 
     def __init__(self, peer: NodeId | None, rule: str) -> None:
-        super().__init__(f"{'an unknown peer' if peer is None else peer.short} broke the rule: {rule}")
+        super().__init__(f"{'an unknown peer' if peer is None else peer.short} violated the protocol: {rule}")
         self.peer = peer
         self.rule = rule
 

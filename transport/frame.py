@@ -154,7 +154,7 @@ def seal(
     """
     name = stream.encode()
     if not 0 < len(name) <= STREAM_BYTES_MAX or not 0 < len(items) <= ITEMS_MAX:
-        raise ValueError(f"a frame has 1 to {ITEMS_MAX} items and a stream name of 1 to {STREAM_BYTES_MAX} bytes")
+        raise ValueError(f"a frame must have 1 to {ITEMS_MAX} items and a stream name of 1 to {STREAM_BYTES_MAX} bytes")
     _check_counts(first, len(items), count, hlc)
     origin = Origin.of(identity.id, log)
     header = _HEADER.pack(
@@ -163,7 +163,7 @@ def seal(
     body = array_header(len(items)) + b"".join(items)
     head = header + name
     if len(head) + len(body) + SIGNATURE_BYTES > FRAME_BYTES_MAX:
-        raise ValueError(f"a frame has at most {FRAME_BYTES_MAX} bytes")
+        raise ValueError(f"a frame must be at most {FRAME_BYTES_MAX} bytes")
     signed = head + hashlib.sha256(body).digest()
     signature = identity.sign(PURPOSE, mesh.id, signed)
     frame = SignedFrame()
@@ -212,18 +212,18 @@ def parse(raw: bytes) -> SignedFrame:
 def _read(raw: bytes) -> SignedFrame:
     at = MARK_BYTES if raw.startswith(MARK) else 0
     if not _HEADER.size + 1 + SIGNATURE_BYTES < len(raw) - at <= FRAME_BYTES_MAX:
-        raise FrameInvalid(None, f"a frame of {len(raw)} bytes")
+        raise FrameInvalid(None, f"invalid frame size: {len(raw)} bytes")
     version, kind, tag, origin, first, items, count, hlc, previous, name_len = _HEADER.unpack_from(raw, at)
     name_at = at + _HEADER.size
     body_at = name_at + name_len
     if version != VERSION or not 0 < name_len <= STREAM_BYTES_MAX or len(raw) <= body_at + SIGNATURE_BYTES:
-        raise FrameInvalid(None, "a frame of another version or shape")
+        raise FrameInvalid(None, "unsupported frame version or layout")
     _check_counts(first, items, count, hlc)
     frame = SignedFrame()
     try:
         frame.stream = str(raw[name_at:body_at], "utf-8")
     except UnicodeDecodeError:
-        raise FrameInvalid(None, "a stream name that is not UTF-8") from None
+        raise FrameInvalid(None, "stream name is not UTF-8") from None
     frame.raw = raw
     frame.kind = kind
     frame.mesh_tag = tag
@@ -256,7 +256,7 @@ _parse = _read  # the simulator adds a cache here, because many of its nodes par
 
 def _check_counts(first: int, items: int, count: int, hlc: int) -> None:
     if not 0 < items <= ITEMS_MAX or not items <= count or first < 1 or first + count > 1 << 42 or hlc >= 1 << 63:
-        raise FrameInvalid(None, "a frame whose counts or clock are out of bounds")
+        raise FrameInvalid(None, "frame counts or clock are out of bounds")
 
 
 def parse_stub(raw: bytes) -> SignedFrame:
@@ -265,11 +265,11 @@ def parse_stub(raw: bytes) -> SignedFrame:
     Its ``body`` has no items. Its ``digest``, ``signature`` and ``is_authentic`` are those of the original.
     """
     if not STUB_BYTES_MIN <= len(raw) <= STUB_BYTES_MAX:
-        raise FrameInvalid(None, f"a frame's stub of {len(raw)} bytes")
+        raise FrameInvalid(None, f"invalid frame stub size: {len(raw)} bytes")
     at = MARK_BYTES if is_marked(raw) else 0
     split = len(raw) - SIGNATURE_BYTES - BODY_HASH_BYTES
     if at + _HEADER.size + raw[at + _HEADER.size - 1] != split:
-        raise FrameInvalid(None, "a frame's stub of another shape")
+        raise FrameInvalid(None, "malformed frame stub")
     # Check the header by reading it with a dummy body. Bypass the cache of ``_parse``, since the result is modified.
     frame = _read(raw[:split] + b"\xc0" + raw[-SIGNATURE_BYTES:])
     frame._signed = raw[at:-SIGNATURE_BYTES]

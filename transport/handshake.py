@@ -281,7 +281,7 @@ class Handshake:
     def commit(self) -> bytes:
         """Accept the proven peer, and return the message to send. This completes the acceptor's side."""
         if self._state is not _State.COMMIT:
-            raise RuntimeError("commit before the peer is proven")
+            raise RuntimeError("cannot commit before the peer is authenticated")
         if self._dialed:
             self._state = _State.WELCOME
             return _encode(Proof(*self._prove(b"dialler")))
@@ -297,14 +297,14 @@ class Handshake:
 
     def _receive(self, raw: bytes) -> bytes | None:
         if len(raw) > MESSAGE_BYTES_MAX + (CREDENTIAL_BYTES_MAX if self._gate else 0):
-            raise Malformed(self.claimed, f"a handshake message of {len(raw)} bytes")
+            raise Malformed(self.claimed, f"invalid handshake message size: {len(raw)} bytes")
         try:
             message = _decode(raw)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
             raise Malformed(self.claimed, "not a handshake message") from None
         match self._state, message:
             case _State.UP | _State.ENDED, _:
-                raise Malformed(self.claimed, "a message after the end of the handshake")
+                raise Malformed(self.claimed, "unexpected message after the handshake")
             case _, Refused(reason, detail):
                 if reason in _SENT_ERRORS:
                     raise _SENT_ERRORS[reason](self.claimed, detail, told=True)
@@ -321,7 +321,7 @@ class Handshake:
             case _State.WELCOME, Welcome():
                 self._state = _State.UP
             case _:
-                raise Malformed(self.claimed, f"{type(message).__name__} in state {self._state.name}")
+                raise Malformed(self.claimed, f"unexpected {type(message).__name__} in state {self._state.name}")
         return None
 
     def _on_hello(self, raw: bytes, hello: Hello) -> bytes:
@@ -359,7 +359,7 @@ class Handshake:
         try:
             core = _decode_core(answer.core)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
-            raise Malformed(self.claimed, "not an answer") from None
+            raise Malformed(self.claimed, "invalid handshake response") from None
         self._core = answer.core
         self.claimed = NodeId(core.key)
         if core.key == self._identity.id:
@@ -368,7 +368,7 @@ class Handshake:
         self._pending = Proven(self.claimed, core.boot, False, core.version)
         self._check(b"acceptor", answer)
         if core.version != max(set(core.versions) & set(self._versions), default=0):
-            raise BadProof(self.claimed, "it chose a version that is not the highest of both")
+            raise BadProof(self.claimed, "it did not choose the highest common version")
         if self._expected is not None and self.claimed != self._expected:
             self.proven = None
             raise UnexpectedPeer(self.claimed, f"{self._expected.short} was expected here")

@@ -83,7 +83,7 @@ class HostResolver:
         """Queue ``question`` if it is new, and return the futures that wait for it. The caller holds the lock."""
         if question not in self._waiting:
             if len(self._next) >= ASKED_MAX:
-                raise OSError(f"{len(self._next)} names wait to be looked up already")
+                raise OSError(f"too many pending DNS lookups ({len(self._next)})")
             if self._threads < THREADS_MAX:
                 threading.Thread(target=self._work, name="gossamer names", daemon=True).start()
                 self._threads += 1

@@ -53,17 +53,17 @@ class NodeId(_Id):
 
     def __new__(cls, raw: bytes) -> NodeId:
         if len(raw) != KEY_BYTES:
-            raise ValueError(f"a node id has {KEY_BYTES} bytes, got {len(raw)}")
+            raise ValueError(f"a node id must have {KEY_BYTES} bytes, got {len(raw)}")
         return super().__new__(cls, raw)
 
     @classmethod
     def parse(cls, text: str) -> NodeId:
         """Return the id that has the text form ``text``. Raises ``ValueError`` if the text is not valid."""
         if len(text) != NODE_TEXT_CHARS:
-            raise ValueError(f"a node id has {NODE_TEXT_CHARS} characters, got {len(text)}")
+            raise ValueError(f"a node id must have {NODE_TEXT_CHARS} characters, got {len(text)}")
         node = cls(base64.b32decode(text.upper() + "===="))
         if str(node) != text.lower():  # base32 ignores the last bits, but an id must have only one spelling
-            raise ValueError(f"no node id ends like {text}")
+            raise ValueError(f"invalid last character in node id {text}")
         return node
 
     @property
@@ -89,7 +89,7 @@ class Origin(_Id):
 
     def __new__(cls, raw: bytes) -> Origin:
         if len(raw) != KEY_BYTES + LOG_BYTES:
-            raise ValueError(f"an origin has {KEY_BYTES + LOG_BYTES} bytes, got {len(raw)}")
+            raise ValueError(f"an origin must have {KEY_BYTES + LOG_BYTES} bytes, got {len(raw)}")
         return super().__new__(cls, raw)
 
     @classmethod
@@ -106,12 +106,12 @@ class Origin(_Id):
     def parse(cls, text: str) -> Origin:
         """Return the origin that has the text form ``text``. Raises ``ValueError`` if the text is not valid."""
         if len(text) != NODE_TEXT_CHARS + LOG_TEXT_CHARS:
-            raise ValueError(f"an origin has {NODE_TEXT_CHARS + LOG_TEXT_CHARS} characters, got {len(text)}")
+            raise ValueError(f"an origin must have {NODE_TEXT_CHARS + LOG_TEXT_CHARS} characters, got {len(text)}")
         node = text[:NODE_TEXT_CHARS]
         log = text[NODE_TEXT_CHARS:]
         origin = cls.of(NodeId.parse(node), base64.b32decode(log.upper() + "==="))
         if str(origin) != text.lower():
-            raise ValueError(f"no origin ends like {text}")
+            raise ValueError(f"invalid last character in origin {text}")
         return origin
 
     @property
@@ -176,7 +176,7 @@ class Ed25519:
 
     def sign(self, secret: bytes, message: bytes) -> bytes:
         if len(secret) != SECRET_BYTES:
-            raise ValueError(f"a secret key has {SECRET_BYTES} bytes, got {len(secret)}")
+            raise ValueError(f"a secret key must have {SECRET_BYTES} bytes, got {len(secret)}")
         signed = ffi.new("unsigned char[]", SIGNATURE_BYTES + len(message))
         lib.crypto_sign(signed, ffi.NULL, message, len(message), secret)
         return bytes(ffi.buffer(signed, SIGNATURE_BYTES))
@@ -223,7 +223,7 @@ class Identity:
 
     def __init__(self, seed: bytes, suite: Suite = ED25519) -> None:
         if len(seed) != KEY_BYTES:
-            raise ValueError(f"a seed has {KEY_BYTES} bytes, got {len(seed)}")
+            raise ValueError(f"a seed must have {KEY_BYTES} bytes, got {len(seed)}")
         public, self._secret = suite.keypair(seed)
         self.id = NodeId(public)
         self.suite = suite
@@ -238,7 +238,7 @@ class Identity:
         # "ey" starts the base64 of a JSON object. All else that this key signs starts with the prefix of
         # ``signed_bytes``, so a token cannot be used to obtain such a signature.
         if not token.startswith("ey"):
-            raise ValueError("a token is the base64 of a JSON object, a point, and that of its payload")
+            raise ValueError("a token must be a base64 JSON header and a base64 payload, joined by a dot")
         return self._sign(self._secret, token.encode("ascii"))
 
     def agree(self, purpose: bytes, mesh_id: bytes, other: NodeId) -> bytes | None:

@@ -55,10 +55,10 @@ class LanesConfig:
 
     def __post_init__(self) -> None:
         if min(self.window_bytes, self.outbound_bytes_max) < FRAME_BYTES_MAX:
-            raise ValueError(f"a lane must take one largest frame of {FRAME_BYTES_MAX} bytes, got {self}")
+            raise ValueError(f"a lane must fit a maximum-size frame of {FRAME_BYTES_MAX} bytes, got {self}")
         if not 0 < self.message_bytes <= COALESCED_BYTES_MAX - 1024 or self.passed_over_bytes_max <= 0:
             raise ValueError(
-                f"need 0 < message_bytes <= {COALESCED_BYTES_MAX - 1024} and 0 < passed_over_bytes_max, got {self}"
+                f"message_bytes must be 1 to {COALESCED_BYTES_MAX - 1024} and passed_over_bytes_max > 0, got {self}"
             )
 
 
@@ -135,7 +135,7 @@ class Lanes:
         flow = self._flows[lane]
         size = len(frame)
         if not 0 < size <= FRAME_BYTES_MAX:
-            raise Misuse(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, got {size}")
+            raise Misuse(f"a frame must have 1 to {FRAME_BYTES_MAX} bytes, got {size}")
         if flow.queued and not self.has_room(lane, size, urgent):
             return False
         if urgent:
@@ -287,7 +287,7 @@ class Lanes:
         at = 0
         end = len(message)
         if not 0 < end <= MESSAGE_BYTES_MAX:
-            raise PeerFault(self._peer, f"a conduit message has 1 to {MESSAGE_BYTES_MAX} bytes")
+            raise PeerFault(self._peer, f"a conduit message must have 1 to {MESSAGE_BYTES_MAX} bytes")
         if _PACKED < message[0] < _PACKED + 4:
             return [self._unpacked(self._flows[message[0] - _PACKED], message)]
         while at < end:
@@ -306,29 +306,29 @@ class Lanes:
                 begin = at
                 at += number
                 if not 0 < number <= FRAME_BYTES_MAX or at > end:
-                    raise PeerFault(self._peer, "a frame lies inside its message and has 1 B to 1 MiB")
+                    raise PeerFault(self._peer, "a frame must lie inside its message and have 1 B to 1 MiB")
                 if frames and end > COALESCED_BYTES_MAX:
-                    raise PeerFault(self._peer, f"a message above {COALESCED_BYTES_MAX} bytes holds one frame")
+                    raise PeerFault(self._peer, f"a message above {COALESCED_BYTES_MAX} bytes must hold one frame")
                 if kind:  # CONTROL needs no credit
                     if number > flow.receivable:
-                        raise PeerFault(self._peer, f"nothing is sent without credit ({flow.lane.name})")
+                        raise PeerFault(self._peer, f"data sent without credit ({flow.lane.name})")
                     flow.receivable -= number
                     flow.held += number
                 frames.append((flow.lane, message[begin:at]))
             elif _CREDIT < kind < _CREDIT + 4:
                 flow = self._flows[kind - _CREDIT]
                 if number <= flow.allowed:
-                    raise PeerFault(self._peer, f"credit only rises ({flow.lane.name})")
+                    raise PeerFault(self._peer, f"credit must only increase ({flow.lane.name})")
                 flow.credit += number - flow.allowed
                 flow.allowed = number
             else:
-                raise PeerFault(self._peer, f"there is no entry of kind {kind}")
+                raise PeerFault(self._peer, f"unknown entry kind {kind}")
         return frames
 
     def _unpacked(self, flow: _Flow, message: bytes) -> tuple[Lane, bytes]:
         frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.receivable))
         if frame is None:
-            raise PeerFault(self._peer, f"a packed frame is whole, and within its credit ({flow.lane.name})")
+            raise PeerFault(self._peer, f"a packed frame must be complete and within its credit ({flow.lane.name})")
         flow.receivable -= len(frame)
         flow.held += len(frame)
         return flow.lane, frame
@@ -339,7 +339,7 @@ class Lanes:
             return False  # CONTROL
         flow = self._flows[lane]
         if not 0 <= size <= flow.held:
-            raise Misuse(f"{lane.name}: more bytes consumed than came in")
+            raise Misuse(f"{lane.name}: more bytes consumed than received")
         flow.held -= size
         if flow.receivable + flow.held <= self._left_min:
             self._grant(flow)
@@ -373,7 +373,7 @@ class Lanes:
                 if index and not byte:
                     break
                 return number, at + index + 1
-        raise PeerFault(self._peer, "a varint is whole, shortest, and has at most 9 bytes")
+        raise PeerFault(self._peer, "a varint must be complete, minimal, and at most 9 bytes")
 
 
 @lru_cache(16)  # so links share the number, which each reads for every frame

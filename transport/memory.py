@@ -170,7 +170,7 @@ class MemoryNetwork:
             self._port += 1
             port = self._port
         if (host, port) in self._listeners:
-            raise OSError(errno.EADDRINUSE, f"{host}:{port} is taken")
+            raise OSError(errno.EADDRINUSE, f"{host}:{port} is already in use")
         listener = self._listeners[host, port] = _MemoryListener(self, host, port, on_conduit)
         return listener
 

@@ -286,7 +286,7 @@ def _fault_of(failed: Exception) -> tuple[DialFault, str]:
         case TimeoutError():
             return DialFault.TIMEOUT, "no answer in time"
         case aiohttp.WSServerHandshakeError(status=503):
-            return DialFault.UNREACHABLE, "the node there is full"
+            return DialFault.UNREACHABLE, "the node is at its connection limit"
         case aiohttp.WSServerHandshakeError(status=status):
             return DialFault.REFUSED, f"{NO_NODE} (HTTP {status})"
         case aiohttp.ClientSSLError() | ssl.SSLError():
@@ -298,9 +298,9 @@ def _fault_of(failed: Exception) -> tuple[DialFault, str]:
         case aiohttp.ClientConnectorError():
             match failed.os_error:  # by class: the numbers differ between loops
                 case ConnectionRefusedError():
-                    return DialFault.REFUSED, "nobody listens there"
+                    return DialFault.REFUSED, "nothing is listening on that port"
                 case ConnectionResetError(errno=int()) | BrokenPipeError():
-                    return DialFault.TLS, "hung up during the TLS handshake"
+                    return DialFault.TLS, "connection closed during the TLS handshake"
                 case _:
                     return DialFault.UNREACHABLE, detail
         case aiohttp.ClientError() | OSError():

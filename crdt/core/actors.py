@@ -52,7 +52,7 @@ class ActorTable:
         if index is None:
             index = len(self.names)
             if index >= ACTORS_MAX:
-                raise CrdtError(f"a document knows at most {ACTORS_MAX} actors")
+                raise CrdtError(f"too many actors: a document may have at most {ACTORS_MAX}")
             name = shared(name)
             self.indices[name] = index
             self.names.append(name)
@@ -78,9 +78,9 @@ def check_actor(name: object) -> str:
     if isinstance(name, str) and name.isascii() and 0 < len(name) <= ACTOR_BYTES_MAX:
         return name  # the usual name needs no encoding to be measured
     if not isinstance(name, str) or not name:
-        raise ValueError(f"an actor is a non-empty str, got {name!r}")
+        raise ValueError(f"actor must be a non-empty str, got {name!r}")
     if len(name) > ACTOR_BYTES_MAX or len(name.encode()) > ACTOR_BYTES_MAX:  # UnicodeEncodeError is a ValueError
-        raise ValueError(f"an actor has at most {ACTOR_BYTES_MAX} bytes")
+        raise ValueError(f"actor name must be at most {ACTOR_BYTES_MAX} bytes")
     return name
 
 
@@ -106,22 +106,22 @@ class Needs:
     def seen(self, flat: Sequence[int]) -> None:
         """Add a dependency on each dot in ``flat``, in which references and sequence numbers alternate."""
         if len(flat) % 2:
-            raise InvalidBytes("half a dot")
+            raise InvalidBytes("incomplete (actor, counter) pair")
         for at in range(0, len(flat), 2):
             self.see(flat[at], flat[at + 1])
 
     def see(self, ref: Any, seq: Any) -> None:
         """Add a dependency on one dot of another actor. Raises ``InvalidBytes``."""
         if type(ref) is not int or type(seq) is not int or not 0 <= ref < len(self.actors) or not 0 < seq < 1 << 42:
-            raise InvalidBytes("a dot of an actor the change does not name")
+            raise InvalidBytes("dot refers to an actor that the change does not list")
         actor = self.actors[ref]
         if actor == self.own:
-            raise InvalidBytes("an actor that names its own dots: they are always seen")
+            raise InvalidBytes("a change must not list its own actor as a dependency")
         if seq > self.counts.get(actor, 0):
             self.counts[actor] = seq
 
     def named(self, ref: Any) -> str:
         """Return the actor of a reference, without depending on it. Raises ``InvalidBytes``."""
         if type(ref) is not int or not 0 <= ref < len(self.actors):
-            raise InvalidBytes("an actor the change does not name")
+            raise InvalidBytes("reference to an actor that the change does not list")
         return self.actors[ref]

@@ -57,9 +57,9 @@ def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memor
             end = after
             count += 1
     except (ValueError, msgpack.UnpackException):
-        raise InvalidBytes("a snapshot that is cut off, or has no list where one belongs") from None
+        raise InvalidBytes("snapshot is truncated, or lacks an expected array") from None
     if end < len(raw):
-        raise InvalidBytes("a snapshot with more bytes than its lists hold")
+        raise InvalidBytes("snapshot has trailing bytes")
     if count:
         yield count, raw[begin:end]
 
@@ -69,7 +69,7 @@ def end_of(plain: bytes | memoryview, at: int, count: int) -> int:
     try:
         return max(_ends(memoryview(plain), at, count))
     except msgpack.UnpackException:
-        raise ValueError("it ends too early") from None
+        raise ValueError("unexpected end of data") from None
 
 
 def _header(raw: memoryview, at: int) -> tuple[int, int]:
@@ -120,7 +120,7 @@ def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
     else:
         found = _decode(list[msgspec.Raw])(plain)
     if len(found) != count:
-        raise InvalidBytes(f"a snapshot with another number of fields where {count} belong")
+        raise InvalidBytes(f"wrong number of fields in snapshot: expected {count}")
     return found
 
 

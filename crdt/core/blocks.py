@@ -163,12 +163,12 @@ def checked_contents(block: Block, raw: bytes) -> tuple[list[str], bytes, list[b
         contents = _decode_contents(raw)
         bodies = _bodies_in(contents.compressed)
     except (msgspec.MsgspecError, zlib.error, ValueError) as error:
-        raise InvalidBytes(f"bytes that are no block: {error}") from None
+        raise InvalidBytes(f"malformed block: {error}") from None
     positions = [*map(position_of, contents.keys)]
     if not len(positions) == len(contents.flags) == len(bodies) > 0 or not all(map(lt, positions, positions[1:])):
-        raise InvalidBytes("a block whose keys are in disorder")
+        raise InvalidBytes("block keys are out of order")
     if _describe(positions[0], positions[-1], contents.flags, raw, contents.format) != block:
-        raise InvalidBytes("a block that is not the one that was announced")
+        raise InvalidBytes("block is not the one that was announced")
     return contents.keys, contents.flags, bodies
 
 

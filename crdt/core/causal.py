@@ -190,7 +190,7 @@ class Store:
     @staticmethod
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
         """Raise ``InvalidBytes`` unless ``write_row`` could have produced this row."""
-        raise InvalidBytes("a row of a type that has none")
+        raise InvalidBytes("this CRDT type does not support removal rows")
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
         """Remove everything that the operation ``by`` had seen."""
@@ -390,13 +390,13 @@ def more_limits(limits: Mapping[int, int], doc: Owner) -> list[int]:
 def check_limits(flat: Sequence[int], needs: Needs) -> None:
     """Raise ``InvalidBytes`` if the limits are malformed, and add their dependencies to ``needs``."""
     if len(flat) % 2:
-        raise InvalidBytes("half a limit")
+        raise InvalidBytes("incomplete (actor, limit) pair")
     for at in range(0, len(flat), 2):
         who, seq = flat[at : at + 2]
         if who:
             needs.see(who - 1, seq)
         elif not 0 < seq <= SEQ_MAX:
-            raise InvalidBytes("a limit out of bounds")
+            raise InvalidBytes("removal limit is out of range")
 
 
 STORES: dict[str, type[Store]] = {}  # by ``kind``
@@ -420,5 +420,5 @@ def enter_operation(operation: type[Op]) -> None:
     """Register an operation. Its tag is stored in logs, so it must never change or be reused."""
     tag = operation.__struct_config__.tag
     if type(tag) is not int or tag in OPERATIONS:
-        raise ValueError(f"operation number {tag!r} is taken")
+        raise ValueError(f"operation tag {tag!r} is already registered")
     OPERATIONS[tag] = operation

@@ -31,7 +31,7 @@ class VectorClock(Mapping[str, int]):
         kept: dict[str, int] = {}
         for actor, count in (counts or {}).items():
             if not isinstance(actor, str) or type(count) is not int or not 0 <= count <= SEQ_MAX:
-                raise ValueError(f"a clock counts operations by actor, got {actor!r}: {count!r}")
+                raise ValueError(f"a vector clock must map actors to operation counts, got {actor!r}: {count!r}")
             if count:
                 kept[actor] = count
         self._counts = kept

@@ -63,7 +63,7 @@ class ObjectRemoved(CrdtError, LookupError):
     """The object at ``path`` was removed from its list, and can no longer be written to. Insert a new one."""
 
     def __init__(self, path: tuple[str | int, ...]) -> None:
-        super().__init__(f"the object at {'/'.join(map(str, path))} was removed: put in a new one")
+        super().__init__(f"the object at {'/'.join(map(str, path))} was removed; insert a new one")
         self.path = path
 
 
@@ -74,8 +74,8 @@ class BoundExceeded(CrdtError):
     """
 
     def __init__(self, path: tuple[str | int, ...], wanted: int, rights: int, holders: Mapping[str, int]) -> None:
-        rest = ", ".join(f"{actor} holds {held}" for actor, held in holders.items()) or "nobody holds any other"
-        super().__init__(f"{'/'.join(map(str, path))}: {wanted} wanted, {rights} held here; {rest}")
+        rest = ", ".join(f"{actor} holds {held}" for actor, held in holders.items()) or "no other actor holds any"
+        super().__init__(f"{'/'.join(map(str, path))}: {wanted} requested, but this actor holds {rights}; {rest}")
         self.path = path
         self.wanted = wanted
         self.rights = rights
@@ -86,7 +86,7 @@ class ChangeTooLarge(CrdtError, UsageError):
     """A change of ``size`` bytes exceeds ``size_max``, the limit of a frame. It was undone. Split the transaction."""
 
     def __init__(self, size: int, size_max: int) -> None:
-        super().__init__(f"a change of {size} bytes, {size_max} fit: split it")
+        super().__init__(f"change of {size} bytes exceeds the limit of {size_max}; split it")
         self.size = size
         self.size_max = size_max
 
@@ -109,7 +109,7 @@ class UnknownOperation(CrdtError):
     """
 
     def __init__(self, actor: str, seq: int, kind: int | str) -> None:
-        super().__init__(f"{actor or 'somebody'} wrote kind {kind!r} (seq {seq}), newer than this version: upgrade")
+        super().__init__(f"unknown operation {kind!r} from {actor or 'a peer'} (seq {seq}); upgrade gossamer")
         self.actor = actor
         self.seq = seq
         self.kind = kind
@@ -123,7 +123,7 @@ class CausalBufferFull(CrdtError):
     """
 
     def __init__(self, held: int, offered: int, missing: Mapping[str, int]) -> None:
-        super().__init__(f"{held} changes wait already and {offered} more would; missing: {dict(missing)}")
+        super().__init__(f"causal buffer is full ({held} changes waiting, {offered} new); missing: {dict(missing)}")
         self.held = held
         self.offered = offered
         self.missing = dict(missing)

@@ -52,7 +52,7 @@ class Hlc:
             if wall > stamp:
                 stamp = wall
         if stamp > HLC_MAX:
-            raise OverflowError("the hybrid clock ran out of 63 bits")
+            raise OverflowError("hybrid logical clock overflowed 63 bits")
         self.now = stamp
         return stamp
 

@@ -80,7 +80,7 @@ class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True)
         """Raises ``InvalidBytes`` and ``InvalidValue`` for the row of a peer."""
         writes = self.each_write()
         if len(writes) != len(self.values) or max(self.lists, default=0) >= len(writes):
-            raise InvalidBytes("a row whose writes do not match its values")
+            raise InvalidBytes("row's writes do not match its values")
         for index, (name, value) in enumerate(self.values.items()):
             rank, seq, stamp = writes[index]
             if index not in self.lists and stamp not in WEAK_STAMPS:
@@ -88,7 +88,7 @@ class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True)
             elif index in self.lists and type(value) is list and value:
                 yield RowField(name, rank, seq, 0, [*map(pack, value)])
             else:
-                raise InvalidBytes("a row with a weak write, or with a list that has no elements")
+                raise InvalidBytes("row contains a weak write or an empty list")
 
 
 decode_row = msgspec.msgpack.Decoder(Row).decode
@@ -251,7 +251,7 @@ def latest_writes(body: bytes | None) -> dict[str, int]:
 def check_canonical(body: bytes) -> None:
     """Raise ``InvalidBytes`` for a row that is not in canonical form, since readers take its values as they are."""
     if is_row(body) and _canonical(decode_row(body)) != body:
-        raise InvalidBytes("a row that is not in canonical form")
+        raise InvalidBytes("row is not in canonical form")
 
 
 def are_usual(bodies: list[bytes], clock: Mapping[str, int]) -> bool:
@@ -333,7 +333,7 @@ def _field(name: str, kind: str, content: Raw) -> RowField:
         has_objects = any(element.startswith(_OBJECT) for element in elements)
         if not has_objects and _encode(_frozen_list(rank, seq, elements)) == bytes(content):
             return RowField(name, rank, seq, 0, elements)
-    raise InvalidBytes("an object that no row can have")
+    raise InvalidBytes("row contains an unsupported object")
 
 
 def as_general(body: bytes) -> bytes:

@@ -38,7 +38,7 @@ def pack(value: Value) -> bytes:
     """Return the canonical bytes of ``value``. Raises ``InvalidValue`` if it is not a plain value, or too large."""
     raw = canonical(value)
     if len(raw) > VALUE_BYTES_MAX:
-        raise InvalidValue(f"a value of {len(raw)} bytes, at most {VALUE_BYTES_MAX} are allowed")
+        raise InvalidValue(f"value must be at most {VALUE_BYTES_MAX} bytes, got {len(raw)}")
     return raw
 
 
@@ -68,15 +68,15 @@ def check_packed(raw: bytes) -> None:
         if raw[1:].isascii():
             return
     elif not 0 < size <= VALUE_BYTES_MAX:
-        raise InvalidBytes(f"a value of {size} bytes")
+        raise InvalidBytes(f"invalid value size: {size} bytes")
     elif size == raw[1] + 2 and (first == 0xC4 or (first == 0xD9 and size > 33 and raw[2:].isascii())):
         return  # bytes or text with one byte for the length
     try:
         if pack(_decode(raw)) == raw:
             return
     except (InvalidValue, msgspec.MsgspecError, RecursionError, ValueError) as error:
-        raise InvalidBytes(f"bytes that are no value: {error}") from None
-    raise InvalidBytes("a value that is not in canonical form")
+        raise InvalidBytes(f"malformed value: {error}") from None
+    raise InvalidBytes("value is not in canonical form")
 
 
 def check_every_packed(raws: list[bytes]) -> None:
@@ -113,14 +113,14 @@ def are_plain(values: list[Any]) -> bool:
 def check_key(key: object) -> str:
     """Return ``key`` if it is valid in a map. Raises ``InvalidValue``."""
     if type(key) is not str:
-        raise InvalidValue(f"a key is a str, got {type(key).__name__}")
+        raise InvalidValue(f"key must be a str, got {type(key).__name__}")
     if len(key) * 4 > KEY_BYTES_MAX or not key.isascii():
         try:
             size = len(key.encode())
         except UnicodeEncodeError as error:
-            raise InvalidValue(f"a key with a lone surrogate: {error}") from None
+            raise InvalidValue(f"key contains a lone surrogate: {error}") from None
         if size > KEY_BYTES_MAX:
-            raise InvalidValue(f"a key of {size} bytes, at most {KEY_BYTES_MAX} are allowed")
+            raise InvalidValue(f"key must be at most {KEY_BYTES_MAX} bytes, got {size}")
     return key
 
 
@@ -135,17 +135,17 @@ def _check(value: Value, depth: int) -> None:
         return
     if kind is int:
         if not INT_MIN <= value <= INT_MAX:
-            raise InvalidValue("an integer of more than 64 bits")
+            raise InvalidValue("integer does not fit in 64 bits")
     elif kind is float:
         if value != value:
-            raise InvalidValue("NaN equals nothing, not even itself, so replicas could not agree on it")
+            raise InvalidValue("NaN is not supported, because replicas cannot compare it; use None")
     elif kind is list or kind is dict:
         if not depth:
-            raise InvalidValue(f"a value nested deeper than {DEPTH_MAX}")
+            raise InvalidValue(f"value is nested deeper than {DEPTH_MAX} levels")
         if kind is dict:
             for key in value:
                 if type(key) is not str:
-                    raise InvalidValue(f"keys inside a value are str, got {type(key).__name__}")
+                    raise InvalidValue(f"dict keys must be str, got {type(key).__name__}")
         place: Any = None
         items = value.items() if kind is dict else enumerate(value)
         try:
@@ -165,9 +165,9 @@ def _why_not(value: object) -> str:
     instead = getattr(value, "no_value", None)
     if type(instead) is not str:
         kinds = "None, bool, int, float, str, bytes, list or dict with str keys"
-        return f"{type(value).__name__} is no value: use {kinds}"
+        return f"unsupported type {type(value).__name__}; use {kinds}"
     if isinstance(value, type):
-        return f"{value.__name__} is no value: open the object where it is to be, as in .map(key) or .list(key)"
+        return f"cannot store the class {value.__name__}; create the object in place, as in .map(key) or .list(key)"
     return instead
 
 
@@ -177,7 +177,7 @@ def _check_texts(value: Value) -> None:
         try:
             value.encode()
         except UnicodeEncodeError as error:
-            raise InvalidValue(f"text with a lone surrogate: {error}") from None
+            raise InvalidValue(f"text contains a lone surrogate: {error}") from None
     elif type(value) is list or type(value) is dict:
         items = value.items() if type(value) is dict else enumerate(value)
         for at, item in items:

@@ -154,7 +154,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         if type(raw) is not bytes:
             raw = bytes(memoryview(raw))  # it is kept, and a buffer may be used again
         if len(raw) > FRAME_BYTES_MAX:
-            raise InvalidBytes(f"a change of {len(raw)} bytes")
+            raise InvalidBytes(f"invalid change size: {len(raw)} bytes")
         try:
             read = _decoders.change  # called as an attribute, Python 3.11 would look for a method each time
             change: Change = read(raw)
@@ -163,7 +163,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
             try:
                 _, actor, seq, hlc, raw_item = _standalone_decode(raw)
             except (msgspec.MsgspecError, RecursionError, ValueError) as error:
-                raise InvalidBytes(f"bytes that are no change: {error}") from None
+                raise InvalidBytes(f"malformed change: {error}") from None
             change = Change(actor, seq, hlc, _decode_item(raw_item, actor, seq))
         change.source = raw
         what = change.what
@@ -183,10 +183,10 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         Raises ``InvalidBytes`` or ``UnknownOperation`` if any of them cannot be decoded.
         """
         if len(body) > FRAME_BYTES_MAX or not 0 < items <= ITEMS_MAX:
-            raise InvalidBytes(f"a body of {len(body)} bytes and {items} items")
+            raise InvalidBytes(f"invalid frame body size: {len(body)} bytes, {items} items")
         opening = bytes((0x90 | items,)) if items < 16 else b"\xdc" + items.to_bytes(2, "big")
         if not body.startswith(opening):
-            raise InvalidBytes("a body that does not hold its items")
+            raise InvalidBytes("frame body does not match its item count")
         source = FrameBody(body)
         try:
             decoded = _decoders.body(body)
@@ -194,7 +194,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
             try:
                 raws = source.raws
             except (msgspec.MsgspecError, RecursionError, ValueError) as error:
-                raise InvalidBytes(f"bytes that are no items: {error}") from None
+                raise InvalidBytes(f"malformed frame items: {error}") from None
             decoded = [_decode_item(raw, actor, first) for raw in raws]  # in parts, as in ``decode``
         changes: list[Change] = []
         seq = first
@@ -217,7 +217,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
                 changes.append(_checked(Change(actor, seq, hlc, item, NO_NEEDS, source, at)))
                 seq += len(item.ops)
         if not (first > 0 and seq - 1 <= SEQ_MAX and changes[0].hlc >= 0 and hlc <= HLC_MAX):
-            raise InvalidBytes("changes that are out of bounds")
+            raise InvalidBytes("changes are out of bounds")
         return changes
 
     def __eq__(self, other: object) -> bool:
@@ -279,13 +279,13 @@ def _checked(change: Change) -> Change:
         what.ops = ops[0].checked()
         ops = ()  # they are all checked, and refer to no actor
     if not what.ops or not 0 < change.seq <= SEQ_MAX + 1 - len(what.ops) or not 0 <= change.hlc <= HLC_MAX:
-        raise InvalidBytes("a change with no operations, or out of bounds")
+        raise InvalidBytes("change has no operations, or is out of bounds")
     names = what.names
     deps = what.deps
     try:
         if not names:
             if deps:
-                raise InvalidBytes("dependencies on actors the change does not name")
+                raise InvalidBytes("change depends on actors that it does not list")
             for op in ops:
                 op.check(_NAMELESS)
             return change
@@ -295,7 +295,7 @@ def _checked(change: Change) -> Change:
         if type(deps) is list:
             needs.seen(deps)
         elif deps:
-            raise InvalidBytes("dependencies of another shape")
+            raise InvalidBytes("change has malformed dependencies")
         for op in ops:
             op.check(needs)
         change.needs = needs.counts
@@ -308,7 +308,7 @@ def _checked(change: Change) -> Change:
 
 def _check_names(names: Sequence[str]) -> None:
     if len(set(names)) < len(names):
-        raise InvalidBytes("an actor named twice")
+        raise InvalidBytes("change lists an actor twice")
     if all(names) and all(map(str.isascii, names)):
         return  # their lengths were checked as they were read
     for name in names:
@@ -328,7 +328,7 @@ def _explain(raw: Any, actor: str, seq: int, error: Exception) -> CrdtError:
                     return UnknownOperation(actor, seq, tag)
     except (msgspec.MsgspecError, RecursionError, ValueError):
         pass  # not even its shape is valid, so report the original error
-    return InvalidBytes(f"bytes that are no change: {error}")
+    return InvalidBytes(f"malformed change: {error}")
 
 
 class _Shape(msgspec.Struct, array_like=True):
@@ -372,7 +372,7 @@ class _Decoders:
 
 def _not_yet(raw: Any) -> Any:
     """Stand in for a decoder before the first ``refresh``. The error sends the caller to ``_decode_item``."""
-    raise msgspec.ValidationError("no operation is known yet")
+    raise msgspec.ValidationError("no operation types are registered")
 
 
 _HEADER: tuple[Any, ...] = (

@@ -49,7 +49,7 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
 
     def check(self, needs: Needs) -> None:
         """Raise ``InvalidBytes``, which sends ``Change.decode`` to its full check. That calls ``checked``."""
-        raise InvalidBytes("creations beside other operations")
+        raise InvalidBytes("bulk creation must be the only operation in its change")
 
     def checked(self) -> Creations:
         """Raises ``InvalidBytes`` unless each of its operations is valid."""
@@ -61,9 +61,9 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
         has_shape = len(self.rows) == len(self.ids) == len(set(self.ids)) and {*map(len, self.rows)} == {width}
         has_fields = len(set(self.fields)) == width and len(set(self.lists)) == len(self.lists) < width
         if not has_shape or not has_fields or max(self.lists, default=0) >= width or is_reserved(self.table):
-            raise InvalidBytes("creations of no allowed shape")
+            raise InvalidBytes("malformed bulk creation")
         if not are_plain([*chain.from_iterable(self.rows)]) or len(_canonical(self.rows)) > VALUE_BYTES_MAX:
-            raise InvalidBytes("creations with an invalid value, or with too many bytes")
+            raise InvalidBytes("bulk creation is too large or has an invalid value")
         return Creations(self)
 
 

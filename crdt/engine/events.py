@@ -62,7 +62,7 @@ def event_at(root: MapStore, path: tuple[Step, ...], names: ActorTable, origin: 
             node = node.object_of(marker, step)
         else:
             break  # an object of another type hides the one that was written
-    assert shown, "a path has at least one key"
+    assert shown, "path must have at least one key"
     key = path[0]
     place = tuple(shown[1:])
     if node.size() > EAGER_ELEMENTS_MAX:

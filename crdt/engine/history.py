@@ -79,7 +79,7 @@ class History:
         """Return the changes that ``clock`` lacks, in causal order. Raises ``HistoryCut``."""
         for actor, count in self._cut.items():
             if clock.get(actor, 0) < count:
-                raise HistoryCut(f"changes of {actor} up to {count} were folded into state: send a snapshot")
+                raise HistoryCut(f"changes of {actor} up to {count} were compacted; send a snapshot")
         self._index_fresh()
         by_position: dict[int, Change] = {}
         for actor, kept in self._kept.items():

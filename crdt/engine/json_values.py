@@ -30,7 +30,7 @@ def from_json(text: str) -> Value:
     except InvalidValue:
         raise
     except (ValueError, RecursionError) as error:  # a number with thousands of digits raises a plain ValueError
-        raise InvalidValue(f"text that is no JSON: {error}") from None
+        raise InvalidValue(f"invalid JSON: {error}") from None
     return _unmarked(read, 0)
 
 
@@ -49,7 +49,7 @@ def _marked(value: Value) -> Any:
 
 def _unmarked(value: Any, depth: int) -> Value:
     if depth > WHOLE_DEPTH_MAX + 1:
-        raise InvalidValue("JSON that is nested too deep")
+        raise InvalidValue("JSON is nested too deeply")
     if isinstance(value, list):
         return [_unmarked_item(at, item, depth) for at, item in enumerate(value)]
     if not isinstance(value, dict):
@@ -64,9 +64,9 @@ def _unmarked(value: Any, depth: int) -> Value:
             try:
                 return base64.b64decode(inner, validate=True)
             except (binascii.Error, ValueError):
-                raise InvalidValue("bytes that are no base64") from None
+                raise InvalidValue("invalid base64 data") from None
         if key in MARKS:
-            raise InvalidValue(f"{key} of something it cannot mean")
+            raise InvalidValue(f"invalid value for {key}")
     return {name: _unmarked_item(name, item, depth) for name, item in value.items()}
 
 
@@ -80,4 +80,4 @@ def _unmarked_item(at: str | int, value: Any, depth: int) -> Value:
 
 
 def _refuse(name: str) -> Any:
-    raise InvalidValue(f"{name} is no JSON")
+    raise InvalidValue(f"{name} is not valid JSON")

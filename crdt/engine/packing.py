@@ -26,7 +26,7 @@ class Additions(msgspec.Struct, array_like=True, gc=False, tag=16):
 
     def check(self, needs: Needs) -> None:
         """Raise ``InvalidBytes``, which sends ``Change.decode`` to its full check. That unpacks them first."""
-        raise InvalidBytes("additions that were not unpacked")
+        raise InvalidBytes("packed set additions must be unpacked first")
 
 
 def packed(ops: Sequence[Op]) -> Sequence[Any]:
@@ -46,14 +46,14 @@ def packed(ops: Sequence[Op]) -> Sequence[Any]:
 def unpacked(ops: list[Any]) -> list[Op]:
     """Reverse ``packed``. Raises ``InvalidBytes``."""
     if sum(op.count if type(op) is Additions else 1 for op in ops) > UNPACKED_MAX:
-        raise InvalidBytes("more operations than a change may have")
+        raise InvalidBytes("change has too many operations")
     out: list[Op] = []
     for op in ops:
         if type(op) is Additions:
             try:  # with the header of an array before them, msgspec finds their boundaries
                 elements = _split(b"\xdd" + op.count.to_bytes(4, "big") + op.elements)
             except (msgspec.MsgspecError, RecursionError) as error:
-                raise InvalidBytes(f"packed elements that are none: {error}") from None
+                raise InvalidBytes(f"malformed packed elements: {error}") from None
             out += [Put(op.path, bytes(element), True, ()) for element in elements]
         else:
             out.append(op)

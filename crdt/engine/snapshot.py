@@ -99,7 +99,7 @@ class Snapshot:
         except BaseException as error:
             table.forget(known)
             if isinstance(error, msgspec.MsgspecError | RecursionError | UnicodeError | OverflowError):
-                raise InvalidBytes(f"bytes that are no snapshot: {error}") from None
+                raise InvalidBytes(f"malformed snapshot: {error}") from None
             raise
         root.closed = {table.intern(actor): end for actor, end in self.closed.items()}
         root.forgets = self.forgets
@@ -121,18 +121,18 @@ def read(raw: bytes | memoryview) -> Snapshot:
             parts = _decode_few(raw)
         actors = _read_names(parts.actors)
     except (msgspec.MsgspecError, RecursionError, ValueError) as error:
-        raise InvalidBytes(f"bytes that are no snapshot: {error}") from None
+        raise InvalidBytes(f"malformed snapshot: {error}") from None
     counts = parts.counts
     flat = parts.closed
     if len(actors) != len(counts) or len(set(actors)) < len(actors) or len(flat) % 2:
-        raise InvalidBytes("a snapshot whose clock is in disorder")
+        raise InvalidBytes("snapshot has a malformed vector clock")
     closed: dict[str, int] = {}
     rank = -1
     for at in range(0, len(flat), 2):
         skipped, excess = flat[at : at + 2]
         rank += skipped + 1
         if rank >= len(actors) or excess >= counts[rank]:
-            raise InvalidBytes("a closed log that is not there")
+            raise InvalidBytes("snapshot lists an unknown log as closed")
         closed[actors[rank]] = counts[rank] - excess
     return Snapshot(actors, counts, closed, parts.forgets, parts.hlc, parts.tree)
 
@@ -150,7 +150,7 @@ def _read_names(flat: list[int | str]) -> list[str]:
             names.append(name)
             shared = 0
         else:
-            raise InvalidBytes("a name that shares more than there is")
+            raise InvalidBytes("shared prefix is longer than the previous name")
     return names
 
 

@@ -322,12 +322,12 @@ class DocumentWriter(Tree):
         """
         self._require_committed()
         if self.actor in actors:
-            raise InvalidValue(f"{self.actor} writes here: renew it, then retire the old one")
+            raise InvalidValue(f"cannot retire the current actor {self.actor}; renew it first")
         ends: dict[int, int] = {}
         for actor in actors:
             index = self.actors.find(actor)
             if index is None or not self._clock[index]:
-                raise InvalidValue(f"nothing of {actor} was seen, so there is no log to close")
+                raise InvalidValue(f"cannot retire {actor}: none of its changes are known")
             if self._clock[index] > self._root.closed.get(index, 0):
                 ends[index] = self._clock[index]
         if ends:
@@ -351,7 +351,7 @@ class DocumentWriter(Tree):
             ends = self.retired
             beyond = {name: (end + 1, self._count(name)) for name, end in ends.items() if self._count(name) > end}
             if beyond:
-                raise LogClosed(ends, beyond, ": load a snapshot of somebody else's as a new actor")
+                raise LogClosed(ends, beyond, ": load another replica's snapshot as a new actor")
         known = self.actors.find(actor)
         if known is not None and (self._clock[known] or known == self.index):
             raise ActorReused(actor, self._clock[known])
@@ -443,7 +443,7 @@ class DocumentWriter(Tree):
         if size > CHANGE_BYTES_MAX:
             raise ChangeTooLarge(size, CHANGE_BYTES_MAX)
         if change.seq + len(change.what.ops) - 1 > SEQ_MAX:
-            raise CrdtError(f"{self.actor} has written all the operations there are: renew it")
+            raise CrdtError(f"{self.actor} has run out of sequence numbers; renew it")
 
     def _intern(self, actor: str) -> int:
         index = self.actors.intern(actor)

@@ -22,7 +22,7 @@ from crdt.export.scanner import Scanner
 from crdt.export.values import ValueDecoder, check_path, convert, decode_marks, misplaced_tag, repeated_key
 from crdt.export.writes import Steps, finish
 
-_NO_EXPORT = f'this is no export, since it lacks "format": "{FORMAT}". `dump` and `to_json` lose types'
+_NO_EXPORT = f'not an export: "format": "{FORMAT}" is missing. `dump` and `to_json` lose types'
 
 _unpack_marks = msgspec.msgpack.Decoder(Marks).decode
 
@@ -61,7 +61,7 @@ class _Fields(msgspec.Struct, forbid_unknown_fields=True):
 def decode(text: str | bytes) -> Export:
     """The content of an export. Raises ``InvalidValue`` with the line or the path of a fault."""
     if not isinstance(text, str | bytes):
-        raise InvalidValue(f"an export is str or bytes, got {type(text).__name__}: pass the content of the file")
+        raise InvalidValue(f"export must be str or bytes, got {type(text).__name__}: pass the content of the file")
     decoder = Decoder(text, MemorySpool())
     finish(decoder.steps())
     return decoder.export
@@ -90,7 +90,7 @@ class Decoder:
         try:
             yield from self._read_fields(fields)
         except RecursionError:
-            raise InvalidValue("the export is nested too deep") from None
+            raise InvalidValue("the export is nested too deeply") from None
         self._take_fields(fields)
         self._runs.finish()
         yield from self._find_repeated_ids()
@@ -203,7 +203,7 @@ class Decoder:
             elif json.peek() == "{":
                 yield from json.members()
             else:
-                self._refuse(path, InvalidValue(f"$map takes an object, got {json.value()!r:.40}"))
+                self._refuse(path, InvalidValue(f"$map must be an object, got {json.value()!r:.40}"))
 
     def _read_tables(self) -> Steps:
         for key in self._json.members():

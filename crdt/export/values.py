@@ -48,7 +48,7 @@ def decode_marks(node: Any) -> Marks:
 
 def check_path(path: tuple[str, ...]) -> None:
     if len(path) > DEPTH_MAX:
-        raise InvalidValue(f"a path of more than {DEPTH_MAX} keys")
+        raise InvalidValue(f"path has more than {DEPTH_MAX} keys")
     for key in path:
         check_key(key)
 
@@ -70,7 +70,7 @@ class ValueDecoder:
         elif kind == PLAIN:
             kind = plain_kind
         if depth > DEPTH_MAX and kind != PLAIN:
-            raise InvalidValue(f"objects nested deeper than {DEPTH_MAX}")
+            raise InvalidValue(f"objects are nested deeper than {DEPTH_MAX} levels")
         return Content(kind, self._value(kind, inner, depth))
 
     def _value(self, kind: str, node: Any, depth: int) -> Any:
@@ -91,7 +91,7 @@ class ValueDecoder:
         if kind == "text":
             canonical(_require(node, str, kind))
             return node
-        raise InvalidValue(f"{'$' + kind!r:.40} is no known type")
+        raise InvalidValue(f"unknown type {'$' + kind!r:.40}")
 
     def _children(self, nodes: dict[str, Any], depth: int) -> dict[str, Content]:
         children = {}
@@ -108,7 +108,7 @@ class ValueDecoder:
             raise InvalidValue("a bounded counter cannot be negative")
         self._increments += abs(total) // AMOUNT_MAX
         if self._increments > INCREMENTS_MAX:
-            raise InvalidValue(f"a sum of {total.bit_length()} bits: all counters together may have 79")
+            raise InvalidValue(f"counter of {total.bit_length()} bits is too large: all together must fit in 79 bits")
         return total
 
 
@@ -125,7 +125,7 @@ def _plain(node: Any) -> Value:
         except ValueError:
             raise InvalidValue(f"{text!r:.40} is not valid for ${tag}") from None
     if tag not in (None, "dict"):
-        raise InvalidValue(f"{f'${tag}'!r:.40} is no type of a plain value")
+        raise InvalidValue(f"{f'${tag}'!r:.40} is not allowed in a plain value")
     if isinstance(node, dict):
         return {key: _below(key, _plain, child) for key, child in _require(inner, dict, "dict").items()}
     if isinstance(node, list):
@@ -162,7 +162,7 @@ def _check_unique(node: Any) -> None:
 
 def _require(node: Any, expected: type[T], tag: str) -> T:
     if type(node) is not expected:
-        raise InvalidValue(f"${tag} takes {_JSON_TYPES[expected]}, got {node!r:.40}")
+        raise InvalidValue(f"${tag} must be {_JSON_TYPES[expected]}, got {node!r:.40}")
     return node
 
 

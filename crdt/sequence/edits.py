@@ -79,11 +79,11 @@ class Insert(Op):
         elif len(place) == 2:
             distance, code = place
             if not 0 < distance < DISTANCE_MAX:
-                raise InvalidBytes("a place of no allowed shape")
+                raise InvalidBytes("malformed sequence position")
         else:
-            raise InvalidBytes("a place of no allowed shape")
+            raise InvalidBytes("malformed sequence position")
         if not 0 <= code >> 1 < OFFSET_MAX:
-            raise InvalidBytes("a place of no allowed shape")
+            raise InvalidBytes("malformed sequence position")
 
 
 def write_place(store: Fugue, hook: Hook, doc: Owner) -> Place:
@@ -186,27 +186,27 @@ class Erase(Op):
         targets: Any = self.targets
         if type(targets) is int:
             if not 0 < targets < DISTANCE_MAX:
-                raise InvalidBytes("a removal of what is not there yet")
+                raise InvalidBytes("removal refers to an element that does not exist yet")
             return
         if len(targets) % RANGE_FIELDS:
-            raise InvalidBytes("half a range")
+            raise InvalidBytes("incomplete element range")
         previous_end = (-1, 0, 0)
         for at in range(0, len(targets), RANGE_FIELDS):
             who, first_seq, first_offset, length, last_offset = targets[at : at + RANGE_FIELDS]
             has_valid_offsets = 0 <= first_offset < OFFSET_MAX and 0 <= last_offset < OFFSET_MAX
             if not (who >= 0 and 0 <= length < DISTANCE_MAX and has_valid_offsets):
-                raise InvalidBytes("a range of no allowed shape")
+                raise InvalidBytes("malformed element range")
             if who:
                 needs.see(who - 1, first_seq + length)
                 if first_seq < 1:
-                    raise InvalidBytes("a range from before all operations")
+                    raise InvalidBytes("element range starts before the first operation")
             elif not length < first_seq < DISTANCE_MAX:
-                raise InvalidBytes("a removal of what is not there yet")
+                raise InvalidBytes("removal refers to an element that does not exist yet")
             else:
                 first_seq = -first_seq  # a greater distance is an earlier operation
             # Ranges must ascend. Otherwise one operation could make a replica scan the sequence thousands of times.
             if (who, first_seq, first_offset) <= previous_end or (length == 0 and last_offset < first_offset):
-                raise InvalidBytes("ranges in disorder")
+                raise InvalidBytes("element ranges are out of order")
             previous_end = (who, first_seq + length, last_offset)
 
 

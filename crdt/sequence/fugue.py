@@ -117,7 +117,7 @@ class Fugue:
             following = self.spans.first()
             if following is None:
                 return ROOT
-        assert following is not None, "a right child follows its parent"
+        assert following is not None, "a right child must follow its parent"
         if following.live or not skips_tombstones:
             return following.first << 1
         # The usual parent is a tombstone. If the next visible element descends from the left neighbour, another right

@@ -207,7 +207,7 @@ class ListStore(MovableStore):
         """Return the types of the objects at a visible element. A plain value has none."""
         live = [] if self.objects is None else [store.kind for store in self.objects.live(name)]
         raw = self.content_of(name)
-        assert raw is not None, "the element is visible"
+        assert raw is not None, "the element must be visible"
         if raw[0] != OBJECT:
             return []
         return live or [raw[1:].decode()]
@@ -364,7 +364,7 @@ class ListStore(MovableStore):
                     revived += 1
         self.thaw_moves(moves, decode, names)
         if objects and depth <= 0:
-            raise InvalidBytes("objects nested too deep")
+            raise InvalidBytes("objects are nested too deeply")
         for code, kind, payload in objects:
             actor, seq, offset = self.id_of(decode(code))
             self.table().enter((self.names.names[actor], seq, offset), kind, payload, names, depth)
@@ -381,11 +381,11 @@ class ListStore(MovableStore):
             raw = self.content_of(name)
             is_live = self.table().shown(name) is not None
             if (raw is None and is_live) or (raw == REVIVED and not is_live):
-                raise InvalidBytes("an object that shows and is not there, or is there and does not show")
+                raise InvalidBytes("nested object's visibility does not match its list element")
             if raw == REVIVED:
                 count -= 1
         if count:
-            raise InvalidBytes("an object that shows and is not there")
+            raise InvalidBytes("visible list element lacks its nested object")
 
     # -- purging -----------------------------------------------------------------------------------------------------
 
@@ -416,7 +416,7 @@ def _check_marker(marker: bytes) -> None:
     try:
         kind = marker[1:].decode()
     except UnicodeDecodeError:
-        raise InvalidBytes("a type whose name is no text") from None
+        raise InvalidBytes("type name is not valid text") from None
     if kind and kind not in STORES:
         raise UnknownOperation("", 0, kind)
 

@@ -99,5 +99,5 @@ class _Choices:
             return next(iter(meant))
         words = [*self._exact]
         listed = ", ".join(words[:CHOICES_SHOWN]) + (", …" if len(words) > CHOICES_SHOWN else "")
-        text = "can mean several choices" if meant else "is none of the choices"
+        text = "matches several choices" if meant else "is not a valid choice"
         raise BadCell(f"{quoted(cell)} {text}", f"write one of: {listed}")

@@ -169,7 +169,7 @@ class _Body:
             remedy = "put quotes around a value that contains the separator, or add the column to the header"
             return Problem(f"it has {len(cells)} cells, but the header has {len(self._header)}", remedy, number)
         if len(cells) < self._cells_min:
-            remedy = "add the missing cells, which may be empty, or remove the row if it is no record"
+            remedy = "add the missing cells, which may be empty, or remove the row if it is not a record"
             return Problem(f"it has only {len(cells)} of the header's {self._named[-1] + 1} cells", remedy, number)
         if cells == self._header:
             return Problem("it repeats the header", "remove it", number)

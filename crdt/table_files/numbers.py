@@ -85,18 +85,16 @@ class NumberReader:
         number, currency = _without_currency(cell)
         self._currency = self._currency or currency
         if currency not in ("", self._currency):
-            text = f"{quoted(cell)} has another currency than {quoted(self._currency)} above it"
+            text = f"{quoted(cell)} has a different currency from {quoted(self._currency)} above it"
             raise BadCell(text, "put the currencies into a column of their own")
         readings = _readings(number)
         if not readings:
-            raise BadCell(
-                f"{quoted(cell)} is not a number", "write one such as -1234.5, without a unit, or format it so"
-            )
+            raise BadCell(f"{quoted(cell)} is not a number", "write or format it like -1234.5, without a unit")
         if self.mark in readings:
             return readings[self.mark]
         if self.mark:
             text = f"{quoted(cell)} does not have the decimal {_MARK_NAMES[self.mark]} of {self._proof}"
-            raise BadCell(text, "write all numbers of the column in one way")
+            raise BadCell(text, "use one number format for the whole column")
         if readings["."] == readings[","]:
             return readings["."]
         if self.prefers_point and not currency and "." in cell and self._kind != "int":

@@ -53,7 +53,7 @@ def open_table(
         if is_workbook(source):
             find_sheet = partial(_workbook_sheet, read_workbook(source, sheet_name, cleanup))
         elif sheet_name is not None:
-            raise BadFile([Problem("this is no workbook, so it has no sheets", "leave out --sheet")])
+            raise BadFile([Problem("the file is not a workbook, so it has no sheets", "leave out --sheet")])
         else:
             find_sheet = _text_reader(FileText(source, notices, encoding), file_name)
 

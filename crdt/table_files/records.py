@@ -192,7 +192,7 @@ class RecordReader:
         elif is_grid:
             cell = cell.as_shown() if type(cell) is NumberCell else unprotected(cell)
         if type(cell) not in (str, int):
-            raise BadCell("an id is a text or a whole number", "correct it, or give --id another column")
+            raise BadCell("an id must be a string or an integer", "correct it, or give --id another column")
         try:
             return check_key(str(cell))
         except InvalidValue as wrong:

@@ -127,7 +127,7 @@ class SheetHeader:
         if column is None and not is_second_id:
             self._problems.add(Problem("the model has no such field", self._remedy_for_unknown(name), row, name))
         elif column is None or column in self.columns.values():
-            self._problems.add(Problem("an earlier column has the same meaning", "remove one of them", row, name))
+            self._problems.add(Problem("an earlier column maps to the same field", "remove one of them", row, name))
         else:
             self.columns[index] = column
 

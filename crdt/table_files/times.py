@@ -80,7 +80,7 @@ class DateReader:
         else:
             day = _date(found["year"], found["month"], found["day"])
         if day is None:
-            raise BadCell(f"{quoted(cell)} is not a day of the calendar", DATE_REMEDY)
+            raise BadCell(f"{quoted(cell)} is not a valid calendar date", DATE_REMEDY)
         return day, read_time(found["clock"]) if found["clock"] else MIDNIGHT
 
     def _in_proven_order(self, found: re.Match[str]) -> date | None:
@@ -92,7 +92,7 @@ class DateReader:
                 raise BadCell(f"{quoted(found[0])} can mean {readings[True]} or {readings[False]}", DATE_REMEDY)
             return readings[True]
         if self._is_day_first not in readings:
-            raise BadCell(f"{quoted(found[0])} has day and month in another order than {self._proof}", DATE_REMEDY)
+            raise BadCell(f"{quoted(found[0])} orders day and month differently from {self._proof}", DATE_REMEDY)
         return readings[self._is_day_first]
 
 

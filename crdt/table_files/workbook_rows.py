@@ -70,7 +70,7 @@ def _checked_rows(source: Source, sheet_name: str | None) -> Iterator[list[str]]
         raise
     except Exception as error:  # noqa: BLE001 - openpyxl passes on whatever a damaged file causes
         reason = quoted(str(error.__cause__ or error))
-        raise BadFile([Problem(f"this is no .xlsx workbook, or it is damaged ({reason})", SAVE_AS_XLSX)]) from None
+        raise BadFile([Problem(f"the file is damaged, or not an .xlsx workbook ({reason})", SAVE_AS_XLSX)]) from None
 
 
 def _rows(source: Source, sheet_name: str | None) -> Iterator[list[str]]:
@@ -107,7 +107,7 @@ def _load(source: Source, *, has_results: bool) -> Any:
     # openpyxl uses defusedxml if it finds it, and without it expands the entities of XML.
     if not (find_spec("openpyxl") and find_spec("defusedxml")):
         remedy = f"install it: pip install 'gossamer[xlsx]', or {SAVE_AS_UTF_8}"
-        raise BadFile([Problem("this is a workbook, which needs the extra xlsx", remedy)])
+        raise BadFile([Problem("reading a workbook requires the xlsx extra", remedy)])
     import openpyxl
 
     return openpyxl.load_workbook(source.file, read_only=True, data_only=has_results, keep_links=False)

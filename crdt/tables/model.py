@@ -77,7 +77,7 @@ class Model:
         self.shape = shapes.root
         if self.shape.kind != "map" or not has_fields(root.cls):
             raise InvalidValue(
-                f"a record is a dataclass, a pydantic model or a msgspec struct with named fields, got {self.name}"
+                f"model must be a dataclass, a pydantic model or a msgspec struct with named fields, got {self.name}"
             )
         self.forms = {field.name: field.form for field in root.fields if field.name}
         self.names = {key: field.name for key, field in fields_by_key(root).items() if field.name}  # by stored key
@@ -127,7 +127,7 @@ class Model:
             refuse_losses(change for change in found if not (is_stable and _is_normalised(change, plain)))
         except Mismatch as wrong:
             if is_redefined:
-                wrong.remedy = f"the class {self.name} was defined again, so open the table again with the new one"
+                wrong.remedy = f"the class {self.name} was redefined; open the table again with the new class"
             raise _invalid_value(wrong) from None
         # Fields that are unchanged keep their sources.
         return {key: plain[key] if repr(plain.get(key, ...)) == repr(new) else new for key, new in normalised.items()}
@@ -197,12 +197,12 @@ class Model:
     ) -> Query:
         """The arguments of ``select``, with values as the fields would hold them. Raises ``InvalidValue``."""
         if not isinstance(where, Mapping | None):
-            raise InvalidValue(f"the conditions are a dict by field, got {type(where).__name__}")
+            raise InvalidValue(f"conditions must be a dict keyed by field name, got {type(where).__name__}")
         for name, number in (("limit", 0 if limit is None else limit), ("offset", offset)):
             if type(number) is not int or not 0 <= number < 1 << 62:
-                raise InvalidValue(f"{name} is a whole number from 0, got {number!r:.40}")
+                raise InvalidValue(f"{name} must be a non-negative integer, got {number!r:.40}")
         if not isinstance(order, str | None):
-            raise InvalidValue(f'the order is the name of a field, such as "at" or "-at", got {type(order).__name__}')
+            raise InvalidValue(f'order must be a field name, such as "at" or "-at", got {type(order).__name__}')
         field = None if order is None else order.removeprefix("-")
         if field == "id" and field not in self.forms:
             field = None

@@ -76,7 +76,7 @@ class OutlinedModel:
     def column(self, name: str) -> FieldOutline:
         """Return the scalar field ``name``. Raises ``InvalidValue`` if there is none."""
         if name not in self.columns:
-            raise InvalidValue(f"the outline of the model has no column {name!r:.80}")
+            raise InvalidValue(f"the model's schema has no column {name!r:.80}")
         return self.columns[name]
 
 
@@ -89,7 +89,7 @@ def outlined_model(raw: bytes) -> OutlinedModel:
     try:
         return OutlinedModel(msgspec.msgpack.decode(raw, type=Outline))
     except (msgspec.DecodeError, IndexError, RecursionError) as wrong:
-        raise InvalidValue(f"the outline of the model is not valid: {wrong}") from None
+        raise InvalidValue(f"the model's schema is not valid: {wrong}") from None
 
 
 def _shape_of(outlines: tuple[ShapeOutline, ...]) -> Shape:

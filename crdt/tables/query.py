@@ -17,7 +17,7 @@ Getter: TypeAlias = Callable[[str, str], Any]  # the value of a field, by the id
 SortKey: TypeAlias = tuple[str, Any]  # what kind of value it is, and a value that compares with the others of its kind
 
 NO_VALUE = ""  # the kind of None, which sorts before all others
-UNORDERED = "a value without an order"
+UNORDERED = "an unorderable value"
 _KINDS = (
     (str, "a text"),
     (int | float | Decimal, "a number"),
@@ -144,7 +144,7 @@ def require_one_kind(field: str, examples: Mapping[str, str], wanted: Range | No
     found.pop(NO_VALUE, None)
     if len(found) > 1 or UNORDERED in found:
         raise InvalidValue(
-            f"the values of {field!r} cannot be compared, since {' and '.join(found.values())}: use numbers, texts, "
+            f"the values of {field!r} cannot be compared, since {' and '.join(found.values())}: use numbers, strings, "
             "dates or times, all of one kind"
         )
 

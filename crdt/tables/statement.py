@@ -35,7 +35,7 @@ _TABLE_FUNCTIONS = ("json_each", "json_tree")
 _NO_LIMIT = (1 << 31) - 1  # SQLite lowers it to its own
 _SCHEMA_PAGE = 1  # the root of `sqlite_master`
 _DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
-_READ_ONLY = "A statement is one SELECT, and cannot write"
+_READ_ONLY = "A statement must be one SELECT, and cannot write"
 
 Fields = Mapping[str, tuple[str, ...]]  # the names of the fields, by the key of their table
 
@@ -93,7 +93,7 @@ def _refuse_named_parameters(empty: Connection, text: str) -> None:
     for name in asked:
         if not name.isdigit():
             raise InvalidValue(
-                f"the parameter {name!r:.80} has a name: write `?` for each value, or `?1` to repeat one"
+                f"named parameter {name!r:.80} is not supported: write `?` for each value, or `?1` to repeat one"
             )
 
 

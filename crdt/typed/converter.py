@@ -48,7 +48,7 @@ class Converter:
         except Mismatch as wrong:
             is_text_wanted = "Expected `str" in wrong.text and "got `object`" in wrong.text
             if _is_blob_ref(value) or (is_text_wanted and _has_blob_ref(value)):
-                raise Mismatch(f"{wrong.text} (to pass a `BlobRef` as a text, use `str(ref)`)", wrong.path) from None
+                raise Mismatch(f"{wrong.text} (to pass a `BlobRef` as a string, use `str(ref)`)", wrong.path) from None
             raise
 
     def changes(self, given: Any, built: Any, path: str = "", *, is_exact: bool) -> Iterator[Difference]:

@@ -32,7 +32,7 @@ def register_type(
     if not isinstance(cls, type) or not callable(encode) or not callable(decode):
         raise TypeError("register_type takes a class and two functions, as in register_type(Fraction, str, Fraction)")
     if schema is not None and not isinstance(schema, dict):
-        raise TypeError(f'schema is a JSON schema such as {{"type": "string"}}, or None, not {schema!r:.80}')
+        raise TypeError(f'schema must be a JSON schema such as {{"type": "string"}}, or None, got {schema!r:.80}')
     if forms_of(cls)[0].kind not in ("unknown", "custom") or issubclass(cls, list | tuple | dict | set | frozenset):
         raise TypeError(
             f"`{cls.__name__}` has a stored form already, which cannot be replaced: register the types of its fields, "
@@ -40,7 +40,7 @@ def register_type(
         )
     stored = _returned_by(encode)
     if stored is cls:
-        raise TypeError(f"encode has to return another type than `{cls.__name__}`: give it before decode")
+        raise TypeError(f"encode must return a type other than `{cls.__name__}`; pass it before decode")
     REGISTERED[cls] = CustomType(stored, encode, decode, schema)
     forget_converters()
 

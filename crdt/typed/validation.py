@@ -105,7 +105,7 @@ def _validator_class() -> Any:
         if not sizes:
             yield ValidationError(f"{value!r:.200} fits no member of the union", context=errors)
         elif None not in sizes and sizes.count(min(sizes)) > 1:
-            yield ValidationError(f"{value!r:.200} fits several members of the union, and lacks a field that decides")
+            yield ValidationError(f"{value!r:.200} fits several members of the union, and has no discriminator field")
 
     keywords = {name: on_fields(name) for name in ("properties", "required", "additionalProperties")}
     keywords |= {"type": rule(_type_fault), "enum": rule(_enum_fault), "pattern": rule(_pattern_fault)}

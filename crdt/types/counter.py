@@ -102,7 +102,7 @@ class CounterStore(RowStore):
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
         RowStore.check_row(plain, needs)
         if len(plain) > 2:
-            raise InvalidBytes("a counter with rights")
+            raise InvalidBytes("only a bounded counter can have rights")
 
     def freeze(self, names: Ranks, *, live: bool) -> Any:
         # Equal states must give equal bytes. Actor numbers differ between replicas, so rows are named and sorted by
@@ -125,7 +125,7 @@ class CounterStore(RowStore):
             index = names.index(rank)
             first = last - span if span >= 0 else -span
             if index in self.table or not 0 < first <= last or span != _span(first, last):
-                raise InvalidBytes("a counter's row twice, or of no allowed shape")
+                raise InvalidBytes("duplicate or malformed counter row")
             names.dot(rank, last)  # raises unless the snapshot's clock includes this operation
             row = Row(first, last, decode_total(total), NOTHING.sent, NOTHING)
             if base_seq:
@@ -176,9 +176,9 @@ class Counter(Number):
 def whole(amount: object) -> int:
     """Return ``amount``. Raises ``InvalidValue`` unless it is an int from 0 to ``AMOUNT_MAX``."""
     if type(amount) is not int:
-        raise InvalidValue(f"an amount is an int, got {type(amount).__name__}")
+        raise InvalidValue(f"amount must be an int, got {type(amount).__name__}")
     if not 0 <= amount <= AMOUNT_MAX:
-        raise InvalidValue(f"an amount of {amount}: 0 to 2^63-1 are allowed; use decrement to go down")
+        raise InvalidValue(f"amount must be between 0 and 2^63-1, got {amount}; use decrement to subtract")
     return amount
 
 

@@ -139,7 +139,7 @@ class RowStore(Store):
     @staticmethod
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
         if len(plain) < 2 or len(plain) % 2:
-            raise InvalidBytes("a counter's row of another shape")
+            raise InvalidBytes("malformed counter row")
         decode_total(plain[1])
         for at in range(2, len(plain), 2):
             needs.named(plain[at])
@@ -223,5 +223,5 @@ def decode_total(number: int | bytes) -> int:
     if type(number) is int:
         return number
     if not isinstance(number, bytes) or not 8 <= len(number) <= 24:
-        raise InvalidBytes("a sum out of bounds")
+        raise InvalidBytes("counter total is out of range")
     return int.from_bytes(number, "big", signed=True)

@@ -42,7 +42,7 @@ class SequenceHandle(Container):
         size = len(self)
         index = operator.index(index)
         if not 0 <= index <= size:
-            raise IndexError(f"index {index} of {size}")
+            raise IndexError(f"index {index} is out of range for length {size}")
         store = self._doc.find(self._path, self._store)
         if size and (store is None or not store.spans.live):
             store = self._doc.target(self._path, self._store)  # the elements of a default have no names yet
@@ -84,7 +84,7 @@ class SequenceHandle(Container):
         size = len(self)
         index = operator.index(index)
         if not -size <= index < size:
-            raise IndexError(f"index {index} of {size}")
+            raise IndexError(f"index {index} is out of range for length {size}")
         return index % size
 
     def _drop(self, index: int | slice) -> None:

@@ -36,7 +36,7 @@ class Handle:
 
     __slots__ = ("_doc", "_path", "_wire")
     _store: ClassVar[type[Store]]
-    no_value: ClassVar[str] = "a handle is no value: put in its .value"  # the error for an attempt to store a handle
+    no_value: ClassVar[str] = "cannot store a handle; use its .value"  # the error for an attempt to store a handle
 
     def __init_subclass__(cls) -> None:
         if "_store" in cls.__dict__:

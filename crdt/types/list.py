@@ -91,7 +91,7 @@ class List(SequenceHandle, Places[int]):
         source = operator.index(source)
         to = operator.index(to)
         if not -size <= source < size:
-            raise IndexError(f"index {source} of a list of {size}")
+            raise IndexError(f"index {source} is out of range for a list of length {size}")
         source %= size
         to = max(0, to + size - 1) if to < 0 else min(to, size - 1)
         if source == to:
@@ -226,7 +226,7 @@ class List(SequenceHandle, Places[int]):
         begin, end, step = places.indices(len(self))
         wanted = range(begin, end, step)
         if step != 1 and len(raws) != len(wanted):
-            raise ValueError(f"{len(raws)} values for a slice of {len(wanted)}")
+            raise ValueError(f"cannot assign {len(raws)} values to a slice of length {len(wanted)}")
         with self._doc.together():
             if step == 1:
                 self._insert(begin, raws)
@@ -252,7 +252,7 @@ class List(SequenceHandle, Places[int]):
         """Return the bytes of an element, and its name if it is a nested object."""
         size = len(self)
         if not -size <= index < size:
-            raise IndexError(f"index {index} of a list of {size}")
+            raise IndexError(f"index {index} is out of range for a list of length {size}")
         store = self._readable()
         span, offset = store.spans.find(index % size)
         raw = span.content[offset]
@@ -276,11 +276,11 @@ class List(SequenceHandle, Places[int]):
             kind = next((kind for kind, handle in HANDLES.items() if handle is value), None)
             if kind is None:
                 known = ", ".join(sorted(handle.__name__ for handle in HANDLES.values()))
-                raise InvalidValue(f"{value.__name__} is no type of object: use one of {known}")
+                raise InvalidValue(f"{value.__name__} is not a CRDT type; use one of {known}")
             self._below(("", 0, 0))  # raises if the object would be nested too deep
             return mark_of(kind)
         if isinstance(value, Handle):
-            raise InvalidValue(f"{value.no_value}, or for a new object {type(value).__name__} itself")
+            raise InvalidValue(f"{value.no_value}, or the class {type(value).__name__} to create a new object")
         return pack(value)
 
     def _insert(self, index: int, raws: list[bytes]) -> None:

@@ -95,7 +95,7 @@ class Places(Generic[Where]):
     def _below(self, step: Step) -> tuple[Step, ...]:
         path = below(self._path, step)
         if len(path) > DEPTH_MAX:
-            raise InvalidValue(f"objects nested deeper than {DEPTH_MAX}")
+            raise InvalidValue(f"objects are nested deeper than {DEPTH_MAX} levels")
         return path
 
 

@@ -58,7 +58,7 @@ class SetAlgebra(Container):
         try:
             return set(self.value)
         except TypeError as wrong:
-            raise TypeError(f"{wrong}, so no Python set can hold what is in here: use .value") from None
+            raise TypeError(f"cannot convert to a Python set ({wrong}); use .value") from None
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, AbstractSet | SetAlgebra):

@@ -45,7 +45,7 @@ class InsertText(Insert, tag=11):
             self.check_place(needs)
         size = len(self.content)
         if size > CHUNK and len(self.content.encode()) > VALUE_BYTES_MAX:
-            raise InvalidBytes("a text of no allowed length")
+            raise InvalidBytes("text length is out of range")
 
 
 class EraseText(Erase, tag=12):
@@ -157,7 +157,7 @@ class Text(StringMethods):
         if index < 0:
             index += size
         if not 0 <= index <= size:
-            raise IndexError(f"index {index} of a text of {size}")
+            raise IndexError(f"index {index} is out of range for a text of length {size}")
         if not stored:
             store = doc.target(self._wire, TextStore)  # a default is expanded only for a valid index
         if len(text) <= CHUNK:
@@ -257,18 +257,18 @@ class Text(StringMethods):
         if index < 0:
             index += size
         if count < 0 or not 0 <= index <= size - count:
-            raise IndexError(f"{count} from {index} on of a text of {size}")
+            raise IndexError(f"count {count} at index {index} is out of range for a text of length {size}")
         return index, count
 
 
 def _require_text(text: object) -> None:
     """Raise ``InvalidValue`` unless ``text`` is a string that UTF-8 can encode."""
     if type(text) is not str:
-        raise InvalidValue(f"a text takes str, got {type(text).__name__}")
+        raise InvalidValue(f"text must be a str, got {type(text).__name__}")
     try:
         text.encode()
     except UnicodeEncodeError as wrong:
-        raise InvalidValue(f"text with a lone surrogate: {wrong}") from None
+        raise InvalidValue(f"text contains a lone surrogate: {wrong}") from None
 
 
 def _rebase_edits(base: str, now: str, edits: list[Edit]) -> list[Edit]:

@@ -17,11 +17,11 @@ HOME = Path(__file__).parents[2]
 
 BENCHES = {
     "discovery": "how soon two nodes find each other, beside Zenoh",
-    "broadcast": "a write on one of five until all read it, beside Zenoh",
+    "broadcast": "time for a write to reach five nodes, beside Zenoh",
     "replication": "50,000 operations to another node, beside aiohttp",
-    "join": "a newcomer that has 20,000 operations to fetch",
+    "join": "a new node catching up on 20,000 operations",
     "idle": "traffic, wake-ups, memory and disk writes at rest, beside Zenoh",
-    "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
+    "messages": "a million messages, latency, requests; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "cluster": "a put over a long link beside an earlier release, and call_each beside a process pool",
@@ -29,16 +29,16 @@ BENCHES = {
     "task_release": "short and three-step tasks, beside another installation of gossamer",
     "start_release": "time to a first write, and idle memory, beside another installation of gossamer",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
-    "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
+    "gateways": "CPU time of an A2A call, beside a2a-sdk's own server",
     "bridges": "100,000 records into batched calls, beside the brokers' clients",
-    "metrics": "processor time that metrics add to a message and a call",
-    "rights": "processor time that invitations add, beside a mesh with a secret",
-    "takeover": "a new agent is found; a kill with calls under way",
+    "metrics": "CPU time that metrics add to a message and a call",
+    "rights": "CPU time that invitations add, beside a mesh with a secret",
+    "takeover": "agent discovery, and failover with calls in flight",
     "letters": "durable messages, and a flood to a slow reader",
-    "folding": "how long a write takes to be on disk while 20 MB are folded",
-    "large": "how long the event loop stands still while 100 MB load",
+    "folding": "flush latency during the compaction of 20 MB",
+    "large": "event loop stalls while loading 100 MB",
     "embedded": "the same for 300,000 keys, at a join and a restart",
-    "relay": "what one hop more costs, and thirty nodes in one process",
+    "relay": "the cost of a relay hop, and thirty nodes in one process",
     "crdt": "values without a network, beside Yjs (pycrdt) and Loro",
     "tables": "single records among 100,000; loads, scans and joins, beside SQLite and Loro",
     "sql": "joins and groups over 100,000 records, beside SQLite",
@@ -65,7 +65,7 @@ def run(names: Sequence[str], *, as_json: bool = False, is_large: bool = False) 
         absent = [name for name in absent if name != "simloop"]
     if absent:
         print(
-            f"not installed, so not beside our figures: pip install {' '.join(absent)}",
+            f"not installed, so not compared: pip install {' '.join(absent)}",
             file=notes,
         )
     worst = 0
@@ -88,7 +88,7 @@ def main() -> int:
     names = [word for word in sys.argv[1:] if not word.startswith("-")]
     unknown = [word for word in names if word not in BENCHES] + [word for word in options if word not in OPTIONS]
     if unknown:
-        print(f"no bench {', '.join(unknown)}; there are {', '.join(BENCHES)}", file=sys.stderr)
+        print(f"unknown benchmark {', '.join(unknown)}; choose from {', '.join(BENCHES)}", file=sys.stderr)
         return 2
     return run(names or list(BENCHES), as_json="--json" in options, is_large="--large" in options)
 

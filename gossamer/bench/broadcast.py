@@ -107,7 +107,7 @@ async def main() -> None:
         Line("a write is read by all, p50", mine, "ms", beside=beside, times={"zenoh": 1 / 3}),
         Line("a write is read by all, p99", [p99(mine)], "ms", beside={"zenoh": p99(theirs)} if theirs else {}),
     ]
-    show("broadcast", lines, ["ours is shared state, signed, over TLS, applied; Zenoh's a message, without any of it"])
+    show("broadcast", lines, ["gossamer signs, encrypts and applies a CRDT write; Zenoh sends a plain message"])
 
 
 if __name__ == "__main__":

@@ -198,8 +198,8 @@ async def main() -> None:
         line("from kill -9 of the leader to the next commit", "failover", "ms", 1.0),
     ]
     notes = [
-        f"medians of {ROUNDS} turns of {TURN_S:g} s and of {KILLS} kills; values of {len(VALUE)} bytes; the data is in "
-        f"{tempfile.gettempdir()}, so set TMPDIR if that is no disk",
+        f"medians of {ROUNDS} turns of {TURN_S:g} s and of {KILLS} kills; values of {len(VALUE)} bytes; the data is "
+        f"in {tempfile.gettempdir()}, so set TMPDIR if that is not on a disk",
         etcd_cluster.missing()
         or "etcd is reached through its JSON gateway and without TLS; with gRPC clients it has other figures",
     ]

@@ -282,12 +282,12 @@ def run(arguments: list[str]) -> None:
     """Run the named parts, or all of them."""
     parts = [part for part in arguments if part != "--json"] or list(PARTS)
     if unknown := [part for part in parts if part not in PARTS]:
-        raise SystemExit(f"no part {unknown[0]!r}: there are {', '.join(PARTS)}")
+        raise SystemExit(f"unknown part {unknown[0]!r}; choose from {', '.join(PARTS)}")
     for part in parts:
         try:
             show("crdt", PARTS[part]())
         except FileNotFoundError as absent:
-            print(f"{part}: there is no {absent.filename}: set GOSSAMER_TRACES", file=sys.stderr)
+            print(f"{part}: {absent.filename} not found; set GOSSAMER_TRACES", file=sys.stderr)
     if "--json" not in arguments:
         python = f"CPython {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}"
         print(f"  {python}; the best of {ROUNDS} ({5 * ROUNDS} for rates), in turns, by CPU time")

@@ -185,8 +185,8 @@ def together(side: Any, read: dict[str, Any]) -> Spent:
                 for update in made[at]:
                     me.take(update)
     ends = {content(me) for me in replicas.values()}
-    assert len(ends) == 1, "replicas that do not agree"
+    assert len(ends) == 1, "replicas did not converge"
     if ends != {read["endContent"]}:  # libraries may order concurrent inserts differently, so this is no error
-        print(f"{side.__name__}: all replicas agree, on another text than the trace ends with", file=sys.stderr)
+        print(f"{side.__name__}: the replicas converged, but not on the trace's final text", file=sys.stderr)
     size = sum(len(update) for updates in made for update in updates)
     return Spent(live, live, size / len(txns))

@@ -67,5 +67,5 @@ async def main(kinds: list[str]) -> None:
 if __name__ == "__main__":
     asked = [kind for kind in sys.argv[1:] if kind != "--json"]
     if unknown := [kind for kind in asked if kind not in KINDS]:
-        sys.exit(f"no kind {', '.join(unknown)}; there are {', '.join(KINDS)}")
+        sys.exit(f"unknown kind {', '.join(unknown)}; choose from {', '.join(KINDS)}")
     asyncio.run(main(asked or list(KINDS)))

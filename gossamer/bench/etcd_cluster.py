@@ -90,4 +90,4 @@ class EtcdCluster:
                     return {status["header"]["member_id"]: number for number, status in found.items()}[leader]
                 await asyncio.sleep(0.05)
         logs = "".join(path.read_text()[-500:] for path in self._folder.glob("m*.log"))
-        raise RuntimeError(f"a member of etcd has ended:\n{logs}")
+        raise RuntimeError(f"an etcd member exited:\n{logs}")

@@ -97,7 +97,7 @@ async def main() -> None:
         Line("the same without waiting for a core", [p99(times) for times in with_a_core], "ms", at_most=50),
     ]  # fmt: skip
     size = KEYS * VALUE_BYTES / 1e6
-    show("folding", lines, [f"medians of {ROUNDS} folds of {size:.0f} MB, {sum(map(len, during)):,} flushes meanwhile"])
+    show("folding", lines, [f"medians of {ROUNDS} compactions of {size:.0f} MB, {sum(map(len, during)):,} flushes"])
 
 
 if __name__ == "__main__":

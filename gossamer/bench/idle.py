@@ -99,7 +99,7 @@ async def _next_line(process: Process) -> str:
     assert process.stdout is not None
     line = await asyncio.wait_for(process.stdout.readline(), PATIENCE_S)
     if not line:
-        raise RuntimeError("a node of the bench has ended: see its error above")
+        raise RuntimeError("a benchmark node exited; see its error above")
     return line.decode().strip()
 
 

@@ -204,5 +204,5 @@ async def main(names: list[str]) -> None:
 if __name__ == "__main__":
     asked = [name for name in sys.argv[1:] if name != "--json"]
     if unknown := [name for name in asked if name not in SHAPES]:
-        sys.exit(f"no shape {', '.join(unknown)}; there are {', '.join(SHAPES)}")
+        sys.exit(f"unknown shape {', '.join(unknown)}; choose from {', '.join(SHAPES)}")
     asyncio.run(main(asked or list(SHAPES)))

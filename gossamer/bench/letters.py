@@ -74,7 +74,7 @@ async def flood(node: Node, other: asyncio.subprocess.Process) -> dict[str, Any]
     await node.publish("bench", "end")
     report: dict[str, Any] = json.loads(await other.stdout.readline())
     if report["read"] + report["dropped"] != FLOOD:
-        raise AssertionError(f"sent {FLOOD} is not read {report['read']} + dropped {report['dropped']}")
+        raise AssertionError(f"sent {FLOOD} != read {report['read']} + dropped {report['dropped']}")
     return report
 
 

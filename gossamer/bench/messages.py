@@ -66,7 +66,7 @@ class Gossamer(Awaiting):
         report = await super().stream(count)
         reported = report["dropped"] + sum(self.node.dropped.values())
         if count != report["got"] + reported:
-            raise AssertionError(f"sent {count} is not delivered {report['got']} + reported {reported}")
+            raise AssertionError(f"sent {count} != delivered {report['got']} + reported {reported}")
         return report
 
     async def urgent(self, rate: int) -> dict[str, Any]:

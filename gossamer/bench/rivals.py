@@ -345,7 +345,7 @@ class Nats(Awaiting):
 
     @classmethod
     def missing(cls) -> str:
-        no_server = "" if shutil.which("nats-server") else "nats: there is no nats-server (https://nats.io/download)"
+        no_server = "" if shutil.which("nats-server") else "nats: nats-server not found (https://nats.io/download)"
         return super().missing() or no_server
 
     async def prepare(self) -> None:

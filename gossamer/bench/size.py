@@ -110,7 +110,7 @@ def main() -> None:
     if min(options.nodes) < NODES_LEAST or options.agents < 2:
         parser.error(f"give at least {NODES_LEAST} nodes and 2 agents")
     if options.plots and not options.plots.is_dir():
-        parser.error(f"{options.plots} is no folder: create it first")
+        parser.error(f"{options.plots} is not a directory; create it first")
     logging.disable(logging.WARNING)
     costs: dict[str, dict[int, Cost]] = {}
     for nodes in sorted(options.nodes):

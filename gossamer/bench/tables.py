@@ -119,9 +119,9 @@ if __name__ == "__main__":
         show("large tables", large_tables.restarts(folder, numbers[0] if numbers else 1_000_000))
     elif "--large" in sys.argv:
         lines = large_tables.measure(numbers[0] if numbers else 1_000_000)
-        show("large tables", lines, ["processor time of all threads and processes"])
+        show("large tables", lines, ["CPU time of all threads and processes"])
     else:
         records = numbers[0] if numbers else 100_000
-        show("tables", asyncio.run(measure(records)), ["processor time of the node's thread"])
-        note = f"{records:,} records; processor time of all threads and processes"
+        show("tables", asyncio.run(measure(records)), ["CPU time of the node's thread"])
+        note = f"{records:,} records; CPU time of all threads and processes"
         show("whole tables", whole_tables.measure(records), [note])

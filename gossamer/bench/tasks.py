@@ -129,7 +129,7 @@ class Engine:
             if line.startswith(FIGURES):
                 rate, ms = json.loads(line.removeprefix(FIGURES))
                 return rate, ms
-        raise RuntimeError(f"the process of {self._name} has ended: its error is above")
+        raise RuntimeError(f"the {self._name} process exited; see its error above")
 
 
 def absent_engines() -> dict[str, str]:
@@ -187,7 +187,7 @@ async def submit(node: Node, numbers: Any) -> int:
         nonlocal count
         for number in numbers:
             if await (await node.submit("echo", number)) != number:
-                raise AssertionError(f"the task {number} has another result")
+                raise AssertionError(f"task {number} returned the wrong result")
             count += 1
 
     await asyncio.gather(*(submit_in_turn() for _ in range(IN_FLIGHT)))

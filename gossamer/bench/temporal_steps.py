@@ -48,7 +48,7 @@ async def connect(server: subprocess.Popen[bytes], address: str) -> Client:
                 return await Client.connect(address)
             except RuntimeError:
                 await asyncio.sleep(0.2)
-    raise RuntimeError(f"Temporal's development server has ended with the status {server.returncode}")
+    raise RuntimeError(f"Temporal's development server exited with status {server.returncode}")
 
 
 async def serve(server: subprocess.Popen[bytes], address: str) -> None:

@@ -27,7 +27,7 @@ async def turn(run: Run, in_flight: int, seconds: float) -> tuple[float, float]:
         while (began := time.perf_counter()) < first + seconds or not took:
             number = next(numbers)
             if await run(number) != number + len(STEPS):
-                raise AssertionError(f"the task {number} has another result")
+                raise AssertionError(f"task {number} returned the wrong result")
             took.append(time.perf_counter() - began)
 
     await asyncio.gather(*(submit() for _ in range(in_flight)))

@@ -47,7 +47,7 @@ class Callback(Generic[Function]):
         """Log only the 1st, 2nd, 4th, 8th … failure, since the function may be called for each message."""
         self.failures += 1
         if self.failures & (self.failures - 1) == 0:
-            write(log, logging.ERROR, "%r raised, for time %d; the node goes on", self.call, self.failures, wrong=wrong)
+            write(log, logging.ERROR, "callback %r raised (failure %d); ignored", self.call, self.failures, wrong=wrong)
 
 
 class Callbacks(Generic[Function]):

@@ -27,7 +27,7 @@ def seconds(what: str, given: float | timedelta) -> float:
     """A duration in seconds; a negative one is 0. Raises ``TypeError``, which names it as ``what``."""
     found = to_seconds(given)
     if not isinstance(found, int | float) or found != found:  # only NaN differs from itself
-        raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
+        raise TypeError(f"{what} must be a number of seconds or a timedelta, not {given!r:.80}")
     return min(max(0.0, found), SECONDS_MAX)
 
 
@@ -36,5 +36,5 @@ def positive_seconds(what: str, given: float | timedelta) -> float:
     is_nan = given != given
     found = 0.0 if is_nan else seconds(what, given)
     if not found:
-        raise ValueError(f"{what} is a number of seconds above 0, or None, not {given!r}")
+        raise ValueError(f"{what} must be a positive number of seconds or None, not {given!r}")
     return found

@@ -76,8 +76,8 @@ class BacklogFull(TryAgain):
 
     def __init__(self, space: str, pending: int, pending_max: int) -> None:
         super().__init__(
-            f"space {space!r}: {pending} bytes already wait for the disk (limit {pending_max}). "
-            "Nothing was written. `await space.flush()`, then write again"
+            f"space {space!r}: the write backlog is full ({pending} bytes, limit {pending_max}). Nothing was written. "
+            "`await space.flush()`, then write again"
         )
         self.space = space
         self.pending = pending
@@ -175,7 +175,7 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
     ) -> None:  # fmt: skip
         # ``machines``: how many have the writes on disk and how many have to, if only that is missing.
         # ``is_limited``: only some members hold the space.
-        no_others = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
+        no_others = "there is no other member yet" if is_alone else "no other holder with a working disk is online"
         others = f"no answer from {names_of(missing, name_of)}" if missing else no_others
         if is_syncing:
             others = "this node has just joined, and is still learning the members"
@@ -471,9 +471,9 @@ class OutboxFull(TryAgain):
     def __init__(self, pending: int, pending_max: int, to: NodeId | None = None) -> None:
         whom = "other members" if to is None else to.short
         super().__init__(
-            f"{pending} bytes of durable messages already wait for {whom} (limit {pending_max} at present); "
-            "this message was not stored. Send it again later, or give messages a ttl. If the member will not return, "
-            "use `node.retire()` or `node.discard_letters()`"
+            f"the outbox for {whom} is full ({pending} bytes, current limit {pending_max}); this message was not "
+            "stored. Send it again later, or give messages a ttl. If the member will not return, use `node.retire()` "
+            "or `node.discard_letters()`"
         )
         self.pending = pending
         self.pending_max = pending_max
@@ -495,7 +495,7 @@ class PublishFull(TryAgain):
 
     def __init__(self, pending: int, pending_max: int) -> None:
         super().__init__(
-            f"{pending} bytes already wait to be published (limit {pending_max}); this message was not published. "
+            f"the publish queue is full ({pending} bytes, limit {pending_max}); this message was not published. "
             "Publish more slowly, or with on_full='wait' or 'drop_oldest'"
         )
         self.pending = pending

@@ -67,7 +67,7 @@ def require(name: str, what: str) -> None:
 
         raise MissingExtra(
             f"{what} needs the extension {name!r}, but mesh/extensions lacks that folder or one that it needs",
-            "Install the whole of gossamer",
+            "Install the complete gossamer package",
         )
 
 

@@ -105,14 +105,14 @@ class StateConfig:
 
     def __post_init__(self) -> None:
         if not 1 <= self.seal_items <= 4096 or not 0 <= self.seal_after_ms <= self.seal_after_behind_ms:
-            raise ValueError(f"need 1 <= seal_items <= 4096 and seal_after_ms <= seal_after_behind_ms, got {self}")
+            raise ValueError(f"seal_items must be 1 to 4096, and seal_after_ms 0 to seal_after_behind_ms, got {self}")
         if min(self.backlog_bytes_max, self.pending_frames_bytes_max, self.commit_bytes_max) < 1 << 21:
-            raise ValueError(f"need a backlog of at least two frames of 1 MiB, got {self}")
+            raise ValueError(f"backlog, pending frame and commit limits must be at least 2 MiB, got {self}")
         if self.cache_bytes_max < 0:
-            raise ValueError(f"need cache_bytes_max >= 0, got {self}")
+            raise ValueError(f"cache_bytes_max must not be negative, got {self}")
         if not 0 < self.sql_timeout_s <= 86_400:
-            raise ValueError(f"need 0 < sql_timeout_s <= 86400, got {self}")
+            raise ValueError(f"sql_timeout_s must be positive and at most 86400, got {self}")
         if not 0 <= self.commit_interval_s <= 3600:
-            raise ValueError(f"need 0 <= commit_interval_s <= 3600, got {self}")
+            raise ValueError(f"commit_interval_s must be between 0 and 3600, got {self}")
         if not (self.finished_tasks_bytes_max >= 1 and self.failed_tasks_max >= 1):
-            raise ValueError(f"need finished_tasks_bytes_max >= 1 and failed_tasks_max >= 1, got {self}")
+            raise ValueError(f"finished_tasks_bytes_max and failed_tasks_max must be at least 1, got {self}")

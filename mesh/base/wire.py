@@ -17,7 +17,7 @@ class KindUnknown(Exception):
     """A message has a kind that this version does not know. Its sender may be newer, so the link stays open."""
 
     def __init__(self, kind: int) -> None:
-        super().__init__(f"a link message of the unknown kind {kind}")
+        super().__init__(f"unknown link message kind {kind}")
         self.kind = kind
 
 
@@ -25,7 +25,7 @@ def _plain(value: object) -> bytes:
     """Encode subclasses of ``bytes``, such as ``NodeId`` and ``Origin``, which msgspec does not accept."""
     if isinstance(value, bytes):
         return bytes(value)
-    raise NotImplementedError(f"{type(value).__name__} does not go on a link")
+    raise NotImplementedError(f"{type(value).__name__} cannot be sent on a link")
 
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=_plain)

@@ -124,7 +124,7 @@ def _run(work: Awaitable[Any]) -> Any:
         next(work.__await__())
     except StopIteration as done:
         return done.value
-    raise AssertionError("a blocking session never suspends")
+    raise AssertionError("a blocking session must not suspend")
 
 
 def is_running(data: Path) -> bool:

@@ -191,7 +191,7 @@ async def _spooled(context: Context, parts: AsyncIterator[bytes]) -> Bytes:
     async for part in parts:
         size += len(part)
         if size > EXPORT_BYTES_MAX:
-            raise NotSo(f"an export has at most {EXPORT_BYTES_MAX >> 30} GiB; nothing was changed")
+            raise NotSo(f"an export must be at most {EXPORT_BYTES_MAX >> 30} GiB; nothing was changed")
         await context.offload(partial(spool.write, [part]))
     return await _off_loop(context, spool.finish)
 

@@ -119,7 +119,7 @@ class LogPositions:
 
     def _read(self, raw: bytes) -> Notice:
         if (notice := Notice.read(raw, self._trust)) is None:
-            raise NotSo("this key may not sign that for this mesh; use the present administrator's key")
+            raise NotSo("this key is not authorized for this mesh; use the current administrator's key")
         return notice
 
     async def _collect(self, keys: Sequence[NodeId] | None, raw: bytes, check: Callable[[_Heard], None]) -> _Heard:

@@ -66,7 +66,7 @@ class Process(Extension):
     def check_chaos(self) -> None:
         """Raises ``NotSo`` unless faults may be injected."""
         if not self.chaos:
-            raise NotSo("this node does not allow faults on purpose; start it with: gossamer up --chaos")
+            raise NotSo("fault injection is disabled on this node; start it with: gossamer up --chaos")
 
 
 async def diagnosis(node: CoreNode) -> list[Finding]:

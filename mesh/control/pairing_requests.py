@@ -229,5 +229,5 @@ def _checked_invitation(trust: Trust, invite: str | None) -> Invite:
         raise NotSo("this mesh admits by invitation; name the new member: gossamer pair NAME --key FILE")
     parsed = Invite.parse(invite)
     if parsed.charter != trust.root.raw:
-        raise NotSo("the invitation is for another mesh than this node's")
+        raise NotSo("the invitation is for another mesh")
     return parsed

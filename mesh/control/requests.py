@@ -81,7 +81,7 @@ def _check_choices(kind: type[ControlRequest], given: dict[str, Any]) -> None:
         choices = [*_choices([field.type])]
         value = given.get(field.name)
         if choices and value not in (None, *choices):
-            wrong = f"{field.name} is one of {', '.join(choices)}, not {value!r:.80}"
+            wrong = f"{field.name} must be one of {', '.join(choices)}, not {value!r:.80}"
             raise ValueError(f"the request is not valid: {wrong}")
 
 

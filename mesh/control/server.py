@@ -141,7 +141,7 @@ class _ServerSession(Session):
             await self._writer.drain()  # a command that reads no answers gets no further ones
             (size,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
             if size > REQUEST_BYTES_MAX + ENVELOPE_BYTES:
-                self.write({"error": "TooLarge", "text": f"a request has at most {REQUEST_BYTES_MAX} bytes"})
+                self.write({"error": "TooLarge", "text": f"a request must be at most {REQUEST_BYTES_MAX} bytes"})
                 return
             try:
                 self._take(await reader.readexactly(size))

@@ -192,7 +192,7 @@ def pack(message: Any) -> bytes:
     except (TypeError, ValueError, OverflowError) as wrong:
         raise ValueRefused(f"this value cannot be sent: {wrong}") from None
     if len(raw) > MESSAGE_BYTES_MAX:
-        raise ValueRefused(f"a client sends and receives at most {MESSAGE_BYTES_MAX} bytes at once: use a blob")
+        raise ValueRefused(f"a client message must be at most {MESSAGE_BYTES_MAX} bytes: use a blob")
     return raw
 
 

@@ -91,12 +91,12 @@ class Publish(ControlRequest, frozen=True, tag="trust.publish"):
             ClientsExtension.of(node).log_positions.check_in_time(self.notice)
         admission.trust.add(self.statements)
         if any(parse(each).id not in admission.trust.held for each in self.statements):
-            raise NotSo("this key may not sign that for this mesh; use the present administrator's key")
+            raise NotSo("this key is not authorized for this mesh; use the current administrator's key")
         try:
             await admission.flush()
         except StorageFault:
             raise NotSo(
-                f"{node.name} cannot write to its disk. The change counts on the members that it has reached, and is "
+                f"{node.name} cannot write to its disk. The change applies on the members that it has reached, and is "
                 "lost if there is none. Keep all key files, free disk space, and check: gossamer admin list"
             ) from None
         return True

@@ -130,7 +130,7 @@ class Admission:
         if self.gate.is_joining:
             await _wait_for(self._is_answered, wait_s)
         if isinstance(self._failure, NotAdmitted) and self._failure.reason == InvitationFull.reason:
-            log.warning("as many replicas run as the invitation admits; waiting up to %d s for one to end", VACANCY_S)
+            log.warning("the invitation's replica limit is reached; waiting up to %d s for one to stop", VACANCY_S)
             await _wait_for(self._is_admitted, VACANCY_S)
         if self.gate.is_joining:
             if self._failure is not None and (may_restart or isinstance(self._failure, NotAdmitted)):

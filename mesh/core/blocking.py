@@ -296,7 +296,7 @@ def _call_without_waiting(call: Callable[[], Any]) -> Any:
     if _is_pending(result):
         if inspect.iscoroutine(result):
             result.close()
-        raise Misuse("a call that waits is not possible inside a transaction: move it after the block")
+        raise Misuse("cannot make a blocking call inside a transaction: move it after the block")
     return result
 
 
@@ -388,8 +388,8 @@ def _enter_edit(self: Blocking) -> Any:
             return
         if fields := self._live.own_writes_at_stake():
             log.warning(
-                "%r was open for long, and overwrites what other code has meanwhile written to %s: use a Counter, "
-                "keep the block short, or put it into a `transaction()`",
+                "%r was open for a long time, and overwrites what other code has meanwhile written to %s: use a "
+                "Counter, keep the block short, or put it into a `transaction()`",
                 self._live,
                 ", ".join(fields),
             )

@@ -77,8 +77,7 @@ class NodeConfig:
             or min(self.addresses_interval_s, self.discovery_interval_s, self.startup_peer_wait_s) <= 0
         ):
             raise ValueError(
-                f"need 0 <= port < 65536, events_max >= 1, spans_bytes_max >= 0, grace_s >= 0 and positive waits, "
-                f"got {self}"
+                f"port must be 0 to 65535, events_max and waits positive, spans_bytes_max and grace_s >= 0, got {self}"
             )
 
 

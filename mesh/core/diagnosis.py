@@ -63,13 +63,13 @@ OUTCOMES = {
         "this member no longer answers: its machine is probably asleep, off, or on another network",
         "wake it, or check the network of both machines",
     ),
-    "tls": ("the program there does not use TLS 1.3 as a node does", "check that the port is a node's"),
+    "tls": ("the program there does not use TLS 1.3 as a node does", "check that the port belongs to a node"),
     "invalid": ("this is not an address", "write HOST:PORT, and IPv6 in brackets"),
     "wrong-mesh": ("it belongs to a mesh with another name or administrator", "use the same --mesh on both sides"),
     "wrong-secret": ("it has another secret", "copy the secret file again, or check whether one of the two is --open"),
     "wrong-version": ("it uses another version of the protocol", WrongVersion.remedy),
-    "unexpected-peer": ("another node than the expected one answers there", "addresses have changed; nothing to do"),
-    "bad-proof": ("its identity proof is invalid: a proxy that ends TLS, or a man in the middle", BadProof.remedy),
+    "unexpected-peer": ("an unexpected node answers at that address", "addresses have changed; nothing to do"),
+    "bad-proof": ("its identity proof is invalid: a TLS-terminating proxy, or a man in the middle", BadProof.remedy),
     "not-invited": ("one of the two is not invited", "start it with --invite, and a line from `gossamer invite`"),
     "expired": (
         "an invitation or a certificate has expired",
@@ -78,7 +78,7 @@ OUTCOMES = {
     "revoked": ("one of the two was revoked", "to join again, it needs a new invitation and a new data directory"),
     "bad-certificate": ("a certificate was altered, or is for another key", "find out who runs that node"),
     "invitation-used": ("another key has used the invitation", "give each node an invitation of its own"),
-    "invitation-full": ("as many replicas run as the invitation admits", InvitationFull.remedy),
+    "invitation-full": ("the invitation's replica limit is reached", InvitationFull.remedy),
     "needs-upgrade": ("a replica cannot join while a member is outdated", NeedsUpgrade.remedy),
     "selfie": ("it is this node itself", ""),
     "copied-key": (
@@ -89,7 +89,7 @@ OUTCOMES = {
         "the link is refused, since one of the two has the key of a member that runs elsewhere",
         KeyInUse.remedy,
     ),
-    "malformed": ("it does not use this protocol", "check that the port is a node's"),
+    "malformed": ("it does not use this protocol", "check that the port belongs to a node"),
     "handshake-timeout": ("it accepted the connection, but did not answer", "check whether it hangs or is overloaded"),
     "declined": ("it is a member, but does not accept the link now", "wait: this node tries again"),
     "closed": ("it closed the connection during the handshake", "check its output; this node tries again"),
@@ -177,14 +177,14 @@ def diagnose(
 def _restored(row: Row) -> list[Finding]:
     text = "this node was restored from a backup, and"
     waits = [Finding("bad", f"{text} {wait['text']}", wait["remedy"]) for wait in row["waits"]]
-    return waits or [Finding("ok", f"{text} nothing waits because of that")]
+    return waits or [Finding("ok", f"{text} nothing is on hold")]
 
 
 def _joining(state: str) -> list[Finding]:
     meaning = {
-        "searching": "it has just started, and looks for its mesh",
-        "syncing": "it fetches what the other members have",
-        "alone": "it has no sign of a mesh, and acts as a mesh of one",
+        "searching": "it has just started, and is looking for its mesh",
+        "syncing": "it is catching up with the other members",
+        "alone": "it has found no other members, and acts as a mesh of one",
         "unreached": "it knows of a mesh and reaches no member, so what it shows may be incomplete",
     }.get(state)
     return [Finding("note", f"the join state of this node is {state}: {meaning}")] if meaning else []
@@ -310,7 +310,7 @@ def _dials(
             node = row.get("node") or row.get("resolved") or ""
             who = whom(node, [dial["address"] for dial in row.get("addresses", ())], names.get(node))
             yield Finding(
-                "bad", f"{who or 'a node'} is cut off on purpose (--chaos)", "start gossamer up without --chaos"
+                "bad", f"injected partition from {who or 'a node'} (--chaos)", "start gossamer up without --chaos"
             )
     for (who, outcome), contact in failures.items():
         means, remedy = OUTCOMES.get(outcome, (outcome, ""))
@@ -346,7 +346,7 @@ def _sources(explained: Sequence[Row], *, found_member: bool, refused: bool) -> 
         yield from _scout(row, found_member=found_member, refused=refused)
     if mdns := sources.get("mdns"):
         for error in _errors(mdns.get("errors")):
-            yield Finding("note", f"mDNS: {error}", "other ways of discovery continue")
+            yield Finding("note", f"mDNS: {error}", "other discovery methods are still in use")
 
 
 def _scout(row: Row, *, found_member: bool, refused: bool) -> Iterator[Finding]:
@@ -385,7 +385,7 @@ def _scout(row: Row, *, found_member: bool, refused: bool) -> Iterator[Finding]:
     if is_unanswered and not (is_deaf or row["mdns_hints"]):
         where = ", ".join(wide or interfaces)
         text = f"asked {row['sent']} times by multicast on {where}; no node answered"
-        own = "" if row.get("own") else ", and even its own questions did not come back"
+        own = "" if row.get("own") else ", and even its own queries did not loop back"
         yield Finding("bad", text + own, f"no other node is running, or the network drops multicast: {JOIN}")
 
 
@@ -435,7 +435,7 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
             text = f"the clock of {row['member']} is {row['by_ms'] / 1000:.1f} s ahead of this machine's"
             yield Finding("note", text, CLOCK_AHEAD_REMEDY)
         elif row["kind"] == "misbehaved":
-            yield Finding("bad", f"{row['member']} broke a rule: {row['rule']}", "check whether it has another version")
+            yield Finding("bad", f"{row['member']} violated the protocol: {row['rule']}", "check its gossamer version")
 
 
 def _trust(row: Row) -> Iterator[Finding]:
@@ -446,12 +446,10 @@ def _trust(row: Row) -> Iterator[Finding]:
         return
     issuers = ", ".join(row["issuers"])
     if not issuers:
-        text = (
-            "no node has the role admin, so certificates do not end: a node admits a revoked one until it hears of it"
-        )
+        text = "no node has the role admin, so certificates never expire: a node admits a revoked one until notified"
         yield Finding("note", text, NEW_ISSUER)
     elif row["overdue_s"] == 0:
-        text = f"this node's certificate is not renewed by {issuers}, and has ended: other members refuse its links"
+        text = f"this node's certificate is not renewed by {issuers}, and has expired: other members refuse its links"
         yield Finding("bad", text, f"check this machine's clock; {NEW_ISSUER}")
     elif row["overdue_s"] is not None:
         text = f"this node's certificate is not renewed by {issuers}, and has {row['overdue_s'] / 3600:.1f} h left"
@@ -464,7 +462,7 @@ def _trust(row: Row) -> Iterator[Finding]:
         yield Finding("note", f"this clock is {row['ahead_s']} s ahead of an issuer's", "synchronise the clocks (NTP)")
     if row["is_mixed"]:
         first = f"restart {', '.join(row['uninvited'])} with --invite, then: " if row["uninvited"] else ""
-        text = "the secret of this mesh still counts, so anyone who has it can write"
+        text = "the secret of this mesh is still accepted, so anyone who has it can write"
         yield Finding("note", text, f"{first}gossamer admin close --key FILE")
     for name in row["reused"]:
         remedy = f"gossamer revoke {name} --key FILE, and invite it again"
@@ -539,13 +537,13 @@ def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
     for row in delays[:DELAYS_SHOWN]:
         spaces = ", ".join(map(repr, row["spaces"])) or "internal or private data"
         text = f"{row['name']} delays the clean-up of {spaces}"
-        retire = f"Only if it is lost for good, and not just cut off: gossamer retire {row['id']}"
+        retire = f"Only if it is lost for good, and not just partitioned: gossamer retire {row['id']}"
         if row["reason"] == "absent":
             left = f"{row['left_s'] / 3600:.1f} h" if row["left_s"] >= 3600 else f"{row['left_s']:.0f} s"
-            text += f": it is absent, and removals are kept for it for up to {left} more"
+            text += f": it is absent, and tombstones are kept for it for up to {left} more"
             yield Finding("note", text, f"start or reconnect it, or wait. {retire}")
         else:
-            text += ": it has no disk and did not stop in order, so its log stays open"
+            text += ": it has no disk and did not shut down cleanly, so its log stays open"
             yield Finding("note", text, f"check whether it still runs. {retire}")
     if len(delays) > DELAYS_SHOWN:
         more = counted(len(delays) - DELAYS_SHOWN, "more node delays", "more nodes delay")
@@ -590,7 +588,7 @@ def _voters(groups: Sequence[Row]) -> Iterator[Finding]:
     if len(groups) > 1:
         described = (f"{group['id']} ({', '.join(voter['name'] for voter in group['voters'])})" for group in groups)
         listed = " and ".join(described)
-        text = f"groups of voters were founded apart, so none of them decides: {listed}"
+        text = f"Raft groups were bootstrapped separately, so none of them can commit: {listed}"
         yield Finding("bad", text, "keep one, and give up the keys of the others: gossamer voters choose GROUP")
     elif groups:
         yield from _group(groups[0])
@@ -611,7 +609,7 @@ def _group(group: Row) -> Iterator[Finding]:
             remedy = f"start or repair it. If it or its data is lost for good: gossamer voters replace {name} NEW"
             yield Finding("bad", f"the voter {name} {voter['problem']}", remedy if group["has_quorum"] else "")
         elif (voter["lag"] or 0) > LAG_ENTRIES:
-            remedy = "if this does not fall, check its disk, its processor and its network"
+            remedy = "if the lag persists, check its disk, CPU and network"
             yield Finding("note", f"the voter {name} is {voter['lag']} entries behind", remedy)
     count = sum(voter["role"] != "learner" for voter in group["voters"])
     if count < 3:

@@ -448,5 +448,5 @@ class Context:
 
 def _own(name: str, prefix: str) -> str:
     if not name.startswith(prefix):
-        raise ValueError(f"the names of an extension begin with {prefix!r}: write {prefix + name!r}")
+        raise ValueError(f"this extension's names must begin with {prefix!r}: write {prefix + name!r}")
     return name

@@ -287,7 +287,7 @@ class CoreNode(SharedState, Messenger, Membership):
             mesh, trust = await offloaded(env, read, Thread.DISK)
             name = trust.invitation_of(identity.id).node_name(self._given_name or identity.id.short)
             if name != (self._given_name or name) and not trust.standings[identity.id].is_replica:
-                log.warning("this node is called %r, as its invitation says, and not %r", name, self._given_name)
+                log.warning("this node takes the name %r from its invitation, instead of %r", name, self._given_name)
             self._given_name = name
             self._is_invited = True
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
@@ -770,17 +770,17 @@ async def _run_phase(
     finally:
         is_late = task.cancel()  # it is not awaited again, since it may ignore this
     if is_late:
-        log.error("%s was cancelled after %g s; the node stops all the same", name, within_s)
+        log.error("%s was cancelled after %g s; shutdown continues", name, within_s)
     elif task.cancelled() or task.exception() is not None:
         error = None if task.cancelled() else task.exception()
-        log.error("%s failed; the node stops all the same", name, exc_info=error)
+        log.error("%s failed; shutdown continues", name, exc_info=error)
 
 
 def _has_data(extension: Extension) -> bool:
     try:
         return extension.has_data
     except Exception:
-        log.exception("%s.has_data failed; the node stops all the same", type(extension).__name__)
+        log.exception("%s.has_data failed; shutdown continues", type(extension).__name__)
         return True
 
 
@@ -793,5 +793,5 @@ def _close(extension: Extension) -> None:
     try:
         extension.close()
     except Exception:
-        log.exception("%s.close failed; the node stops all the same", type(extension).__name__)
+        log.exception("%s.close failed; shutdown continues", type(extension).__name__)
     Extension.close(extension)

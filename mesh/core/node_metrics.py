@@ -29,7 +29,7 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
     metrics.computed(
         "counter",
         "cpu_usage_seconds_total",
-        "Processor time of the node's process, in user and system mode.",
+        "CPU time of the node's process, in user and system mode.",
         (),
         lambda: {(): usage().cpu_s},
     )

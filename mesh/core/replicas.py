@@ -56,7 +56,7 @@ class Replicas:
             earlier = [key for key in others if (trust.joined_ms(key), key) < self._rank]
             if len(earlier) < invitation.replicas:
                 return
-        why = f"the invitation for {invitation.name!r} admits {invitation.replicas} at a time, and as many run"
+        why = f"the invitation for {invitation.name!r} admits {invitation.replicas} at a time, and is full"
         raise NotAdmitted(InvitationFull.reason, why, InvitationFull.remedy)
 
     def explain(self, now_ms: int) -> Iterator[dict[str, Any]]:

@@ -36,7 +36,7 @@ REPAIR_S = 5.0  # ``check`` waits this long for members to begin a repair
 REPAIR_S_MAX = 600.0  # and this long for its end
 POLL_S = 0.02
 
-BROKEN_FILE = LostData("", "this node's database has broken pages", "restart the node, which saves what is intact")
+BROKEN_FILE = LostData("", "this node's database has corrupt pages", "restart the node, which saves what is intact")
 
 
 @runtime_checkable

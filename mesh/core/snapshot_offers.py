@@ -62,7 +62,7 @@ class Offer:
             skipped = start % PIECE_BYTES
             return b"".join(map(self.piece, numbers))[skipped : skipped + size]
         if self.replica is None or not self.is_open:
-            raise StorageFault("the offer has ended")
+            raise StorageFault("the snapshot offer has expired")
         return self.replica.state.base.blocks.read(digest)
 
 

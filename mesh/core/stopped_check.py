@@ -50,4 +50,4 @@ def _check_archive(path: Path) -> list[LostData]:
     with suppress(sqlite3.Error), closing(sqlite3.connect(path)) as archive:
         if is_whole(archive):
             return []
-    return [LostData("", f"{path} is broken", "take it from a backup, or move it away: the node then begins a new one")]
+    return [LostData("", f"{path} is corrupt", "restore a backup, or move it away to start with a new one")]

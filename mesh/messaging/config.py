@@ -55,11 +55,11 @@ class MessagingConfig:
 
     def __post_init__(self) -> None:
         if not 1 <= self.seal_items <= 4096 or not 0 < self.linger_ms <= 1000 or self.logs_max < 2:
-            raise ValueError(f"need 1 <= seal_items <= 4096, 0 < linger_ms <= 1000 and logs_max >= 2, got {self}")
+            raise ValueError(f"seal_items must be 1 to 4096, linger_ms in (0, 1000] and logs_max >= 2, got {self}")
         if not self.handler_s > 0:
-            raise ValueError(f"need handler_s > 0, got {self}")
+            raise ValueError(f"handler_s must be positive, got {self}")
         if self.tries_max < 1 or self.dead_max < 1 or not 0 < self.retry_min_s <= self.retry_max_s:
-            raise ValueError(f"need tries_max, dead_max >= 1 and 0 < retry_min_s <= retry_max_s, got {self}")
+            raise ValueError(f"tries_max and dead_max must be >= 1, and 0 < retry_min_s <= retry_max_s, got {self}")
         if min(self.window_bytes, self.pending_frames_bytes_max, self.subscription_bytes_max) < 1 << 20:
             names = "window_bytes, pending_frames_bytes_max and subscription_bytes_max"
-            raise ValueError(f"need {names} of at least 1 MiB, one frame, got {self}")
+            raise ValueError(f"{names} must be at least 1 MiB (one frame), got {self}")

@@ -75,7 +75,7 @@ class AntiEntropyConfig:
 
     def __post_init__(self) -> None:
         if self.round_s <= 0 or self.sweep_ms <= 0 or min(self.entries_max, self.asks_max, self.claims_max) < 1:
-            raise ValueError(f"need positive intervals and bounds, got {self}")
+            raise ValueError(f"intervals and limits must be positive, got {self}")
 
 
 Message: TypeAlias = Digest | Vector

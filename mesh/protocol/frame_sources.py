@@ -42,7 +42,7 @@ class TellersConfig:
 
     def __post_init__(self) -> None:
         if self.apart < 1 or self.turn_s <= 0:
-            raise ValueError(f"need apart >= 1 and turn_s > 0, got {self}")
+            raise ValueError(f"apart must be at least 1 and turn_s positive, got {self}")
 
 
 class FrameSources:

@@ -120,9 +120,9 @@ class HyParViewConfig:
 
     def __post_init__(self) -> None:
         if not 1 <= self.active_min <= self.active_max <= self.links_max:
-            raise ValueError(f"need 1 <= active_min <= active_max <= links_max, got {self}")
+            raise ValueError(f"view sizes must satisfy 1 <= active_min <= active_max <= links_max, got {self}")
         if not 0 < self.retry_s[0] <= self.retry_s[1] or not 0 < self.retry_late_s[0] <= self.retry_late_s[1]:
-            raise ValueError(f"need 0 < shortest <= longest retry, got {self}")
+            raise ValueError(f"retry_s and retry_late_s must satisfy 0 < shortest <= longest, got {self}")
 
 
 class _Peer(Struct, gc=False):

@@ -111,7 +111,7 @@ class PlumtreeConfig:
 
     def __post_init__(self) -> None:
         if self.ihave_ms <= 0 or self.graft_floor_ms <= 0 or min(self.graft_rtts, self.first_links) < 1:
-            raise ValueError(f"need ihave_ms, graft_floor_ms > 0 and graft_rtts, first_links >= 1, got {self}")
+            raise ValueError(f"ihave_ms and graft_floor_ms must be > 0, graft_rtts and first_links >= 1, got {self}")
 
 
 Message: TypeAlias = Graft | IHave | Listen | Prune | Want

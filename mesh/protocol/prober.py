@@ -70,11 +70,11 @@ class ProberConfig:
 
     def __post_init__(self) -> None:
         if not 0 < self.probe_floor_ms <= self.probe_cap_ms:
-            raise ValueError(f"need 0 < probe_floor_ms <= probe_cap_ms, got {self}")
+            raise ValueError(f"probe_floor_ms must be positive and at most probe_cap_ms, got {self}")
         if self.quiet_ms <= 0:
-            raise ValueError(f"need quiet_ms > 0, got {self}")
+            raise ValueError(f"quiet_ms must be positive, got {self}")
         if not 0 <= self.interval_min_ms <= PROBE_INTERVAL_MS_MAX:
-            raise ValueError(f"need 0 <= interval_min_ms <= {PROBE_INTERVAL_MS_MAX}, got {self}")
+            raise ValueError(f"interval_min_ms must be between 0 and {PROBE_INTERVAL_MS_MAX}, got {self}")
 
     def quiet_ns(self, members: int) -> int:
         """How long a peer may be silent before it is probed, in a mesh with this number of members."""

@@ -34,7 +34,7 @@ class DropReason(StrEnum):
     DENIED = "denied", "the sender has no right to send this: see `gossamer audit show`"
     HANDLERS_BUSY = "handlers_busy", "the queue of the handlers was full, or the node was stopping", "handlers busy"
     HANDLER_FAILED = "handler_failed", "the handler raised an exception; the log has it", "handler failed"
-    HANDLER_TIMEOUT = "handler_timeout", "the handler took longer than it may, and was cancelled", "handler out of time"
+    HANDLER_TIMEOUT = "handler_timeout", "the handler timed out, and was cancelled", "handler out of time"
     INVALID_BODY = "invalid_body", "the body is not of the type that the handler is annotated with", "another body"
     INVALID_VALUE = "invalid_value", "the bytes of the body are not a valid value", "not a value"
     DISK_REFUSED = "disk_refused", "writing to disk failed, so that the message could not be recorded", "disk refused"
@@ -43,10 +43,10 @@ class DropReason(StrEnum):
     EXPIRED = "expired", "the message was not sent within its ttl"
     LINK_ENDED = "link_ended", "the link ended before the message had arrived", "queued when its link ended"
     OVERTAKEN = "overtaken", "a relayed message arrived after later ones of its sender were handled"
-    UNCONFIRMED = "unconfirmed", "a relayed message was given up; it may have arrived"
-    ANSWER_LOST = "answer_lost", "a handler's answer could not be sent: the caller is unreachable", "answer lost"
+    UNCONFIRMED = "unconfirmed", "a relayed message was never acknowledged; it may have arrived"
+    ANSWER_LOST = "answer_lost", "a response could not be sent: the caller is unreachable", "answer lost"
     STREAM_LOST = "stream_lost", "the reader of a stream became unreachable", "stream lost"
-    DEAD_LETTER = "dead_letter", "a durable message was given up: node.dead_letters() has it", "dead letter"
+    DEAD_LETTER = "dead_letter", "a durable message was undeliverable: see node.dead_letters()", "dead letter"
     DEAD_LETTER_FORGOTTEN = (
         "dead_letter_forgotten", "there were too many dead letters, so the oldest was deleted", "dead letter forgotten",
     )  # fmt: skip
@@ -63,8 +63,8 @@ class DropReason(StrEnum):
         "published_too_fast", "published faster than the network takes it, with on_full='drop_oldest'",
         "published too fast",
     )  # fmt: skip
-    READ_TOO_SLOWLY = "read_too_slowly", "a subscription was read too slowly: the oldest go", "read too slowly"
-    MISSED = "missed", "published while this node was cut off, and no neighbour has it any more", "lost on the way"
+    READ_TOO_SLOWLY = "read_too_slowly", "a subscription was read too slowly, and overflowed", "read too slowly"
+    MISSED = "missed", "published during a partition, and no neighbour has it any more", "lost on the way"
     INVALID_MESSAGE = "invalid_message", "a published frame does not contain messages", "not a message"
     LOG_FORKED = "log_forked", "its publisher signed two histories of the same log", "of a forked log"
 
@@ -83,10 +83,10 @@ class DropReason(StrEnum):
         "events_read_too_slowly", "node.events() was read too slowly, so its oldest were dropped",
         "events read too slowly",
     )  # fmt: skip
-    MEMBERS_MAX = "members_max", "there are more members than this node keeps"
+    MEMBERS_MAX = "members_max", "this node's member limit was reached"
     CLAIMS_MAX = "claims_max", "a peer named more logs than this node compares"
-    SPACES_MAX = "spaces_max", "there are more spaces than this node keeps", "spaces"
-    ORIGINS_MAX = "origins_max", "a space has more writers than this node keeps", "origins of a space"
+    SPACES_MAX = "spaces_max", "this node's limit on spaces was reached", "spaces"
+    ORIGINS_MAX = "origins_max", "the limit on writers of a space was reached", "origins of a space"
     SNAPSHOTS_BUSY = "snapshots_busy", "too many snapshots were arriving at once", "snapshots on their way"
     SNAPSHOT_TOO_LARGE = (
         "snapshot_too_large",

@@ -110,7 +110,7 @@ def sign(
     if not is_name(name):
         raise ValueError(f"a node's name must have 1 to {NAME_BYTES_MAX} printable UTF-8 bytes, got {name!r}")
     if not 0 <= incarnation <= INCARNATION_MAX:
-        raise ValueError(f"an incarnation is within 0..{INCARNATION_MAX}, got {incarnation}")
+        raise ValueError(f"incarnation must be between 0 and {INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
     fields = [bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status]
     optional = [is_guest, boot[:BOOT_PREFIX_BYTES] if durable else b"", machine, keeping]
@@ -123,7 +123,7 @@ def sign(
 def decode(peer: NodeId, raw: bytes) -> MemberRecord:
     """Decode a record that ``peer`` sent, or raise ``PeerFault``. The caller has to check ``is_authentic``."""
     if not SIGNATURE_BYTES < len(raw) <= RECORD_BYTES_MAX:
-        raise PeerFault(peer, f"a member record has at most {RECORD_BYTES_MAX} bytes, got {len(raw)}")
+        raise PeerFault(peer, f"a member record must be at most {RECORD_BYTES_MAX} bytes, got {len(raw)}")
     try:
         return _read(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
@@ -134,7 +134,7 @@ def decode(peer: NodeId, raw: bytes) -> MemberRecord:
 def _read(raw: bytes) -> MemberRecord:
     body = _decoder.decode(raw[:-SIGNATURE_BYTES])
     if not is_name(body.name) or body.incarnation > INCARNATION_MAX:
-        raise ValueError("a printable name and a sane incarnation")
+        raise ValueError("invalid name or incarnation")
     if not all(address.isascii() and address.isprintable() for address in body.addresses):
         raise ValueError("printable addresses")
     node = NodeId(body.node)

@@ -281,7 +281,7 @@ class Roster:
         if raw in self.table.raws:
             return record  # it was verified when it first arrived
         if not record.is_authentic(self._mesh, self._identity.suite):
-            return Emit(PeerMisbehaved(peer, "a member record is signed by its member"))
+            return Emit(PeerMisbehaved(peer, "a member record must be signed by its member"))
         return record
 
     def on_records(self, peer: NodeId, records: Collection[bytes], now: int) -> list[RosterEffect]:
@@ -396,7 +396,7 @@ class Roster:
         if not isinstance(record, MemberRecord):
             return [record, CloseLink(peer, "banned")]
         if record.node != rumour.member or record.incarnation != rumour.incarnation or record.left:
-            fault = PeerMisbehaved(peer, "a rumour and the record it brings are about the same life")
+            fault = PeerMisbehaved(peer, "a rumour must match its member record")
             return [Emit(fault), CloseLink(peer, "banned")]
         if record.version < OLDEST_VERSION and state.is_present:
             return self._refuse(peer, record, now)

@@ -36,7 +36,7 @@ class SuspicionConfig:
 
     def __post_init__(self) -> None:
         if not 0 < self.min_ms <= self.max_ms or self.confirmations < 0 or self.hearsay_factor < 1:
-            raise ValueError(f"need 0 < min_ms <= max_ms, confirmations >= 0, hearsay_factor >= 1, got {self}")
+            raise ValueError(f"must have 0 < min_ms <= max_ms, confirmations >= 0, hearsay_factor >= 1, got {self}")
 
 
 class _Suspicion:
@@ -123,7 +123,7 @@ def suspicion_timeout_ns(confirmations: int, *, wanted: int, min_ns: int, max_ns
     ``0 < min_ns <= max_ns``.
     """
     if not 0 < min_ns <= max_ns:
-        raise ValueError(f"need 0 < min_ns <= max_ns, got {min_ns}, {max_ns}")
+        raise ValueError(f"min_ns must be positive and at most max_ns, got {min_ns}, {max_ns}")
     if wanted < 1 or confirmations >= wanted:
         return min_ns
     share = math.log(1 + max(0, confirmations)) / math.log(1 + wanted)

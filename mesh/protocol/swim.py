@@ -99,7 +99,7 @@ class SwimConfig:
 
     def __post_init__(self) -> None:
         if self.members_max < 2 or self.tick_ms <= 0:
-            raise ValueError(f"need members_max >= 2, tick_ms > 0, got {self}")
+            raise ValueError(f"members_max must be at least 2 and tick_ms positive, got {self}")
 
 
 Message: TypeAlias = Probe | ProbeAck | ProbeFor | ProbeVerdict | Records | Rumour

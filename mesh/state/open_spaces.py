@@ -47,7 +47,7 @@ def _check_name(name: str) -> None:
         if not generation:
             return
     raise ValueError(
-        f"a space's name has 1 to {STREAM_BYTES_MAX} bytes and no NUL in front or before a number, got {name!r}"
+        f"a space's name must have 1 to {STREAM_BYTES_MAX} bytes and no NUL in front or before a number, got {name!r}"
     )
 
 

@@ -208,4 +208,4 @@ def _read(key: str, raw: bytes, returns: Any) -> Any:
 def _damaged(store: str, keys: Sequence[bytes]) -> StorageFault:
     names = ", ".join(repr(str(key[1 + key[0] :], "utf-8", "replace")) for key in keys[:NAMED_KEYS_MAX])
     more = f" and {len(keys) - NAMED_KEYS_MAX} more" if len(keys) > NAMED_KEYS_MAX else ""
-    return StorageFault(f"store {store!r}: {names}{more} cannot be read, for this disk damaged it. Put or delete it")
+    return StorageFault(f"store {store!r}: {names}{more} cannot be read because of disk corruption. Put or delete it")

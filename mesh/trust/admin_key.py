@@ -50,7 +50,7 @@ class AdminKey:
         self.mesh = trust.charter.mesh
         self.is_spare = self.id == trust.root.signer
         if not self.is_spare and self.id not in trust.admins:
-            raise ValueError("its mesh has not appointed it")
+            raise ValueError("it is not authorized for its mesh")
         self.text = to_text(PREFIX, seed, chain)
 
     @classmethod
@@ -93,9 +93,9 @@ class AdminKey:
         if replicas is None:
             invitation = Invitation(name, role, ticket, now_ms, now_ms + valid_ms)
         elif not 1 <= replicas <= REPLICAS_MAX:
-            raise ValueError(f"an invitation is for 1 to {REPLICAS_MAX} replicas, not {replicas}")
+            raise ValueError(f"an invitation must be for 1 to {REPLICAS_MAX} replicas, got {replicas}")
         elif len(name.encode()) > REPLICAS_NAME_BYTES_MAX:
-            raise ValueError(f"a name for replicas may have {REPLICAS_NAME_BYTES_MAX} bytes, since each adds its own")
+            raise ValueError(f"a name for replicas must be at most {REPLICAS_NAME_BYTES_MAX} bytes, to fit a suffix")
         else:
             invitation = ReplicaInvitation(name, role, ticket, now_ms, now_ms + valid_ms, replicas)
         return Invite(seed, [*self.chain, self.sign(invitation)], self._suite)

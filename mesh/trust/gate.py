@@ -213,7 +213,7 @@ class Gate:
         # A mesh without issuers needs no certificates. So the peer may still prove that all of them are revoked.
         are_valid = not any(map(trust.is_void, claimed.held.values()))
         if not are_valid or not all(claimed.cuts(trust.invitation_of(key), key) for key in trust.issuers):
-            raise Expired(peer, "the certificate has ended")
+            raise Expired(peer, "the certificate has expired")
 
     def _has_joined_unseen(self, peer: NodeId, claimed: Trust, shown: Credential) -> bool:
         """Whether ``peer`` joined in time, while this node was away or had not arrived yet."""

@@ -230,7 +230,7 @@ def test_a_handle_is_no_value_and_what_to_do_instead_is_said(kind: type[Handle])
     for write in writes:
         with pytest.raises(InvalidValue, match=r"handle.*\.value"):
             write(handle)
-    with pytest.raises(InvalidValue, match=rf"{kind.__name__} is no value: open the object .* \.map\(key\)"):
+    with pytest.raises(InvalidValue, match=rf"class {kind.__name__}; create the object .* \.map\(key\)"):
         doc.map("m")["a"] = kind
     assert doc.value == {}
 

@@ -105,8 +105,8 @@ def test_a_fault_is_found_where_json_finds_it(value: Any, depth: int, added: str
         ("tables.z: Expected `object`", exported('1}, "tables": {"z": 1')),
         ("z: a key that begins with $", exported('{"k": 1, "$map": {}}')),
         ("z: a key that begins with $", exported('{"$map": {}, "k": 1}')),
-        ("z: $map takes an object", exported('{"$map": 1}')),
-        ("z: a key with a lone surrogate", exported('{"\\ud800": 1}')),
+        ("z: $map must be an object", exported('{"$map": 1}')),
+        ("z: key contains a lone surrogate", exported('{"\\ud800": 1}')),
         ('"values" must be an object', '{"format": "gossamer-export", "version": 1, "values": []}'),
         ("has version 2", '{"values": {"a": {"$newer": 1}}, "format": "gossamer-export", "version": 2}'),
     ],
@@ -241,6 +241,6 @@ def test_reading_keeps_no_entries_in_memory(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize("beginning", ['{"rows": [', '{"value": {"rows": ['])
 def test_a_large_file_of_other_json_is_refused_at_its_beginning(beginning: str) -> None:
     decoder = Decoder(beginning + "0, " * 1_000_000, MemorySpool())
-    with pytest.raises(InvalidValue, match="no export"):
+    with pytest.raises(InvalidValue, match="not an export"):
         finish(decoder.steps())
     assert decoder.done < 100_000

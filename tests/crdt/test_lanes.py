@@ -92,7 +92,7 @@ def slowly(raw: bytes) -> Change:
     try:
         _, actor, seq, hlc, item = inside.standalone_decode(changes)(raw)
     except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-        raise changes.InvalidBytes(f"bytes that are no change: {wrong}") from None
+        raise changes.InvalidBytes(f"malformed change: {wrong}") from None
     return inside.checked(changes)(Change(actor, seq, hlc, inside.decode_item(changes)(item, actor, seq), source=raw))
 
 

@@ -130,7 +130,7 @@ def test_objects_are_nested_as_deep_as_a_path_may_be() -> None:
         place = place.append(List)
     before = state(doc)
     for write in (lambda: place.append(Map), lambda: place.extend([1, Counter]), lambda: place.insert(0, List)):
-        with pytest.raises(InvalidValue, match=r"objects nested.* 32"):
+        with pytest.raises(InvalidValue, match=r"objects are nested.* 32"):
             write()  # type: ignore[no-untyped-call]
     assert state(doc) == before
     place.append("bottom")
@@ -141,7 +141,7 @@ def test_objects_are_nested_as_deep_as_a_path_may_be() -> None:
     for _ in range(31):
         deep = {"k": [deep]}
         assert Document.from_value(deep, actor="a").value == deep  # past 32 levels as a value in the deepest
-    with pytest.raises(InvalidValue, match=r"^k\[0\]\.k\[0\].*value nested.* 32"):
+    with pytest.raises(InvalidValue, match=r"^k\[0\]\.k\[0\].*value is nested.* 32"):
         Document.from_value({"k": [{"k": [deep]}]}, actor="a")
 
 

@@ -212,10 +212,10 @@ def test_a_block_must_be_what_its_snapshot_says_and_where():
     for field, value in {"first": b"", "last": second.last, "count": 99, "live": 0, "size": 1}.items():
         with pytest.raises(InvalidBytes, match="announced"):
             paging.check_blocks({("m",): [msgspec.structs.replace(first, **{field: value})]}, doc.clock, disk.get)
-    with pytest.raises(InvalidBytes, match="snapshot's clock"):
+    with pytest.raises(InvalidBytes, match="snapshot's vector clock"):
         paging.check_blocks(honest.maps, {"ann": 20}, disk.get)
     bomb = msgspec.msgpack.encode((["0"], b"\1", zlib.compress(msgspec.msgpack.encode([bytes(50 << 20)]))))
-    with pytest.raises(InvalidBytes, match="no block"):
+    with pytest.raises(InvalidBytes, match="malformed block"):
         paging.check_blocks({("m",): [first]}, doc.clock, lambda digest: bomb)
     trunk = Document.load(honest.state, "observer")
     paging.check_maps(trunk, honest.maps)

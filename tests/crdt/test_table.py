@@ -92,7 +92,7 @@ def test_wrong_uses_are_refused():
     money = make_dataclass("Money", [("sum", Annotated[Decimal, Counter])])
     for call, error, text in [
         (lambda: doc.table("n", Card), TypeClash, "counter"),
-        (lambda: doc.table("t", dict), InvalidValue, "a record is a dataclass"),
+        (lambda: doc.table("t", dict), InvalidValue, "model must be a dataclass"),
         (lambda: doc.table("t", money), InvalidValue, "sum: a field of Decimal cannot have the marker"),
         (lambda: doc.table("t", make_dataclass("A", [("n", Annotated[int, Tally])])), InvalidValue, "collections"),
         (lambda: doc.table("t", make_dataclass("A", [("it", Card | Item)])), InvalidValue, "it.votes: .* as a whole"),

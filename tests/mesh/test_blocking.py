@@ -71,7 +71,7 @@ def test_handles_are_used_as_pythons_own_here_too() -> None:
         assert tags == others == ann.set("tags") == {*"abc"} and {tags: 1}[ann.set("tags")] == 1
         ann.map("m").update(ben.map("m"), tags=others.value)
         assert ann.map("m") == {"tags": [*"abc"]} and ann.space("main") != ben.space("main")
-        with pytest.raises(InvalidValue, match=r"handle.*no value"):
+        with pytest.raises(InvalidValue, match=r"cannot store a handle"):
             ann.register("r").set([tags])
 
 

@@ -37,7 +37,7 @@ def test_all_is_well() -> None:
     [
         (QUIET | {"errors": {"eth0": "Network is unreachable"}}, "cannot be sent", "--join"),
         (QUIET, "asked 8 times by multicast on 10.0.0.1 (eth0); no node answered", "--join"),
-        (QUIET | {"own": 0}, "even its own questions did not come back", "--join"),
+        (QUIET | {"own": 0}, "even its own queries did not loop back", "--join"),
         (QUIET | {"bad_signature": 3}, "3 announcements of this mesh's name had another secret", "secret file"),
         (QUIET | {"other_mesh": 3}, "meshes with other names", "--mesh"),
         (QUIET | {"other_version": 1}, "another protocol version", "upgrade"),
@@ -53,7 +53,7 @@ def test_all_is_well() -> None:
         (QUIET | {"filtered": ["eth0"]}, "this machine's firewall drops incoming multicast on eth0", "UDP 17471"),
         (candidate("wrong-secret"), "another secret", "secret file"),
         (candidate("wrong-version"), "another version", "upgrade"),
-        (candidate("linked", denied=True), "on purpose", "--chaos"),
+        (candidate("linked", denied=True), "injected partition", "--chaos"),
         ({"kind": "refused", "address": "10.0.0.9:4", "reason": "wrong-secret"}, "10.0.0.9: it has another", "secret"),
     ],
 )

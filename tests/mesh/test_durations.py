@@ -22,7 +22,7 @@ def test_the_decorators_of_an_agent() -> None:
     (task,), (loop,) = agent.tasks, agent.loops
     timeouts = [each.timeout for each in agent.functions.values()]
     assert {*timeouts, loop.every_s, task.timeout, task.stalled, task.offer.keep_ms / 1000} == {86_400.5}
-    with pytest.raises(ValueError, match="above 0"):
+    with pytest.raises(ValueError, match="positive"):
         agent.every(timedelta(0))
 
 

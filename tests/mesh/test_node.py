@@ -109,14 +109,14 @@ async def test_a_data_folder_that_is_moved_makes_the_node_read_only(tmp_path: Pa
         node.counter("x").increment()
         await node.space().flush()
         data.rename(tmp_path / "elsewhere")
-        with pytest.raises(SpaceReadOnly, match="not there any more"):
+        with pytest.raises(SpaceReadOnly, match="disappeared"):
             await node.space().flush()  # of what it said before that it was there
         (tmp_path / "elsewhere").rename(data)
     async with Node("n", listen="127.0.0.1:0", discovery=False, data=data) as node:
         events = node.events()
         node.counter("x").increment()
         data.rename(tmp_path / "elsewhere")
-        with pytest.raises(SpaceReadOnly, match="not there any more"):
+        with pytest.raises(SpaceReadOnly, match="disappeared"):
             await node.space().flush()
         async for event in events:
             if isinstance(event, StateLost):

@@ -204,7 +204,7 @@ async def test_a_full_house_makes_room_by_cutting_goodbyes_short_and_else_says_s
     (one, other), _ = await net.open(listener), await net.open(listener)
     refused = await net.dial(listener.addresses[0])
     assert isinstance(refused, DialFailed)
-    assert (refused.fault, refused.detail) == (DialFault.UNREACHABLE, "the node there is full")
+    assert (refused.fault, refused.detail) == (DialFault.UNREACHABLE, "the node is at its connection limit")
     raw: WebSocketConduit = one.conduit  # type: ignore[assignment]
     inside.transport(raw).pause_reading()  # it will not answer the goodbye
     other.conduit.close("leave")

@@ -320,5 +320,5 @@ def test_our_own_mistakes_are_told() -> None:
         lanes.offer(Lane.DIRECT, bytes(FRAME_BYTES_MAX + 1))
     with pytest.raises(Misuse):
         lanes.consumed(Lane.DIRECT, 1)
-    with pytest.raises(ValueError, match="largest frame"):
+    with pytest.raises(ValueError, match="maximum-size frame"):
         LanesConfig(window_bytes=1000)

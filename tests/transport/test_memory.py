@@ -137,7 +137,7 @@ def test_a_reset_loses_what_was_under_way_and_both_see_it() -> None:
 
 def test_a_port_is_taken_once_and_free_after() -> None:
     net = Net()
-    with pytest.raises(OSError, match="taken"):
+    with pytest.raises(OSError, match="already in use"):
         net.env.run(net.b.listen("b:7", lambda conduit: None))
     with pytest.raises(OSError, match="not on"):
         net.env.run(net.b.listen("a:7", lambda conduit: None))

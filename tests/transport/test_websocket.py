@@ -165,7 +165,7 @@ async def test_what_nodes_do_not_speak_ends_the_conduit(net: Net, kind: str) -> 
     else:
         await getattr(inside.socket(raw), kind)(b"hello")
     await other.until(lambda: other.closed)
-    assert other.closed == [f"broke the rule: {kind} is not spoken here"]
+    assert other.closed == [f"protocol violation: unexpected {kind} message"]
     await one.until(lambda: one.closed)
 
 

@@ -43,7 +43,7 @@ class ChildProcess:
             try:
                 child.process = await asyncio.create_subprocess_exec(*command, env=env, creationflags=flags, **options)
             except NotImplementedError:
-                raise NotImplementedError("this event loop starts no processes: use asyncio's default loop") from None
+                raise NotImplementedError("this event loop cannot run subprocesses: use asyncio's default") from None
             try:
                 child._job.adopt(child.process.pid)
             except OSError:

@@ -243,7 +243,7 @@ class SystemEnv:
         if self.elsewhere is _in_fork:
             return
         if self._closed or self._offloads >= OFFLOADS_MAX:
-            raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads under way")
+            raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads are pending")
         if thread is Thread.SPARE:
             worker = self._spare_workers.pop() if self._spare_workers else WorkerThread("gossamer-spare")
             done = partial(self._rest, worker, done)

@@ -39,7 +39,7 @@ def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ss
         with for_openssl(cacert) if cacert else nullcontext() as authorities:
             context = ssl.create_default_context(cafile=authorities)
     except OSError:
-        raise AdapterError(f"{cacert} has no certificate in PEM", "Give cacert= the authority of the server") from None
+        raise AdapterError(f"{cacert} has no certificate in PEM", "Set cacert= to the server's CA file") from None
     if cert is not None:
         try:
             with for_openssl(cert) as cert_path, for_openssl(key or cert) as key_path:

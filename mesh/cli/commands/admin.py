@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 
 SKEW_MS_MAX = 60_000  # between this machine's clock and the node's
 
-admin = click.Group("admin", help="Create and replace the administrator's key of a mesh by invitation.")
+admin = click.Group("admin", help="Create and replace the administrator's key of an invitation-only mesh.")
 admin.command_class = Command
 
 key_option = click.option(
     "--key", "key_file", type=PathName(dir_okay=False), required=True, envvar="GOSSAMER_ADMIN_KEY",
     help="File of the administrator's key.",
 )  # fmt: skip
-force_option = click.option("--force", is_flag=True, help="Also if that may undo confirmed writes.")
+force_option = click.option("--force", is_flag=True, help="Proceed even if that may undo confirmed writes.")
 _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
@@ -52,7 +52,7 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, d
     with client_of(data, key.mesh, is_any=True) as client:
         held = client.ask("trust.statements")
         if held["statements"][0] != key.charter:
-            raise ControlError("this key belongs to another mesh than the node", "check --key and --data")
+            raise ControlError("this key and the node belong to different meshes", "check --key and --data")
         trust = Trust(key.charter, had_secret=held["had_secret"])
         trust.add([*held["statements"], *key.chain])
         if not key.is_spare and key.id not in trust.admins:
@@ -92,7 +92,7 @@ class Ending:
 def report_absent(names: list[str]) -> None:
     """Names the members that a new statement has not reached."""
     if names:
-        complain(f"unreachable now: {', '.join(names)}", "they learn of it from the first member that knows")
+        complain(f"unreachable now: {', '.join(names)}", "they receive the change when they reconnect")
 
 
 @admin.command()
@@ -132,12 +132,12 @@ def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json
 @admin.command()
 @key_option
 @click.option("--spare", type=PathName(dir_okay=False), required=True, help="File of the spare key.")
-@click.option("--force", is_flag=True, help="Also while members are unreachable.")
+@click.option("--force", is_flag=True, help="Proceed even if members are unreachable.")
 @node_options
 def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Replace the administrator's key, which may be lost or stolen. The new one is written to --key.
 
-    The members, grants, revocations and private namespaces that the running node knows stay. Unused invitations end.
+    The members, grants, revocations and private namespaces that the running node knows stay. Unused invitations expire.
     """
     from mesh.cli.input.key_files import read_key, write_key
 
@@ -158,10 +158,10 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
 
 @admin.command()
 @key_option
-@click.option("--force", is_flag=True, help="Also if that excludes members, or some are unreachable.")
+@click.option("--force", is_flag=True, help="Proceed even if members are uninvited or unreachable.")
 @node_options
 def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """End the change from a secret to invitations. The secret admits no node or client any more.
+    """Finish migrating from a secret to invitations. The secret no longer admits nodes or clients.
 
     It names the members whose private keys other members have copied in backups.
     """
@@ -235,7 +235,7 @@ def invite(
 
     Replicas share the role and the grants of NAME, and handlers see NAME as their caller. Each is called NAME, a dash,
     and its own name or short id; a name that already begins so is kept. One too many waits up to 45 s for another
-    to end. Replicas that have joined can always return, and each side of a network cut admits up to N, so
+    to end. Replicas that have joined can always return, and each side of a partition admits up to N, so
     `gossamer doctor` reports a surplus. Each start with an empty data directory uses one of 1,000 keys.
     """
     from mesh.base.node_names import NAME_BYTES_MAX, is_name
@@ -258,7 +258,7 @@ def invite(
 @click.argument("member")
 @key_option
 @click.option(
-    "--unused", is_flag=True, help="End only the unused invitations for the name MEMBER, and admit no further replicas."
+    "--unused", is_flag=True, help="Revoke only unused invitations for the name MEMBER, and admit no further replicas."
 )
 @force_option
 @dry_run_option
@@ -274,7 +274,7 @@ def revoke(
     MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
     it, stop it first.
 
-    An invitation counts as unused if the node has not heard of its use, so avoid --unused on a node that is cut off.
+    An invitation counts as unused if the node has not heard of its use, so avoid --unused on a partitioned node.
     Do not restart a member with an invitation that has been ended: that can revoke its key.
     """
     from mesh.base.escaping import escape

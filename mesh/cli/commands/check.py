@@ -13,7 +13,7 @@ from mesh.control.errors import ControlError, NoNode
 
 
 @command()
-@click.option("--accept", is_flag=True, help="Give up what cannot be repaired, so that it is no longer reported.")
+@click.option("--accept", is_flag=True, help="Accept the loss of unrepairable data, and stop reporting it.")
 @node_options
 def check(accept: bool, data: Path | None, mesh: str | None, as_json: bool) -> int:
     """Verify the data of a running or stopped node, and repair it.
@@ -54,7 +54,7 @@ def _check_stopped(directory: Path, accept: bool) -> list[dict[str, str]]:
     from mesh.transport.system.owners import other_owner
 
     if not is_data_directory(directory):
-        raise NoNode(f"{directory} is no data directory", "give --data the folder that has state.db")
+        raise NoNode(f"{directory} is not a data directory", "give --data the folder that has state.db")
     if (owner := other_owner(directory / "state.db")) is not None:
         text = f"{directory} belongs to the user {owner.user}, whose node could not use files that root has repaired"
         raise ControlError(text, f"run this as that user: sudo -u '#{owner.user}' gossamer check ...")

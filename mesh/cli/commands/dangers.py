@@ -23,7 +23,7 @@ def _remember(ctx: click.Context, option: click.Parameter, value: bool) -> None:
 dry_run_option = click.option(
     "--dry-run", is_flag=True, expose_value=False, callback=_remember, help="Only print what would be lost."
 )
-yes_option = click.option("--yes", is_flag=True, expose_value=False, callback=_remember, help="Do not ask.")
+yes_option = click.option("--yes", is_flag=True, expose_value=False, callback=_remember, help="Skip the confirmation.")
 
 
 def is_dry_run() -> bool:

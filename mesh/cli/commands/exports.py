@@ -78,7 +78,7 @@ def _export_directory(directory: Path, space: str) -> None:
     try:
         stored = read_space(directory, space)
         if stored is None:
-            raise NoNode(f"{directory} is no data directory", "give --data the folder that has state.db")
+            raise NoNode(f"{directory} is not a data directory", "give --data the folder that has state.db")
         _print_export(_exported(stored.document, space))
     except StorageInUse:
         raise ControlError(
@@ -180,8 +180,8 @@ def _require_object(beginning: bytes) -> None:
     text = beginning.decode(json.detect_encoding(beginning), errors="replace").lstrip("\ufeff \t\r\n")
     if text and not text.startswith("{"):
         raise Misused(
-            "this is no export, since it does not begin with {; nothing was changed",
-            "give a file of `gossamer export`. For a backup, use `gossamer restore`",
+            "not an export: it must begin with {; nothing was changed",
+            "use a file written by `gossamer export`. For a backup, use `gossamer restore`",
         )
 
 

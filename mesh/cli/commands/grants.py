@@ -93,7 +93,7 @@ def _show(trust: Trust, names: list[str], as_json: bool) -> None:
 @grant.command()
 @click.argument("name")
 @_kind_options
-@click.option("--read-only", is_flag=True, help="Only reading, which matters in a private namespace.")
+@click.option("--read-only", is_flag=True, help="Grant read access only (for private namespaces).")
 @key_option
 @node_options
 def give(
@@ -111,7 +111,7 @@ def give(
     if not (named := _named(patterns)):
         raise click.UsageError(f"name what to grant, with {', '.join(f'--{each}' for each in KINDS)}")
     if own := next(filter(is_own_space, patterns["space"]), None):
-        raise click.BadParameter(f"{own!r} is the mesh's own, and needs the role writer", param_hint="--space")
+        raise click.BadParameter(f"{own!r} is internal to the mesh, and needs the role writer", param_hint="--space")
     key = read_key(key_file, mesh)
     access: Access = "read" if read_only else "write"
     with administer(key, data) as (client, trust, answer):
@@ -128,13 +128,13 @@ def give(
         if "," in pattern:
             complain(f"{pattern!r} is one pattern, not a list", f"for several, repeat --{kind}")
     if trust.named(name).is_revoked:
-        complain(f"{name} is revoked", "its grants count when it is invited again")
+        complain(f"{name} is revoked", "its grants apply when it is invited again")
     elif "*" in name:
-        complain(f"this counts only for the exact name {name!r}", "give the grant to each name")
+        complain(f"this applies only to the exact name {name!r}", "give the grant to each name")
     elif not trust.keys(name) and (shared := _name_of_replicas(trust, name)):
-        complain(f"if {name} is a replica, this does not count for it", f"give the grant to all of them, as {shared}")
+        complain(f"if {name} is a replica, this does not apply to it", f"give the grant to all of them, as {shared}")
     elif all(each.name != name for each in trust.standings.values()):
-        complain(f"no member or client is called {name} yet", "that is fine for a caller of a gateway or the page")
+        complain(f"no member or client is called {name} yet", "that is expected for a gateway or dashboard user")
     if read_only:
         _report_role(trust, name, named)
     if read_only and any((*each, "write") in held for each in named):

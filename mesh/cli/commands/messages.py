@@ -74,9 +74,9 @@ def request(
     to: str, name: str, value: str, timeout: float, priority: str, key: str, data: Path | None, mesh: str | None,
     as_json: bool,
 ) -> None:  # fmt: skip
-    """Ask the handler NAME of the node TO, and print its answer.
+    """Send a request to the handler NAME of the node TO, and print the response.
 
-    A repeated request with the same --key gets the same answer, and the handler does not run again. So a script may
+    A repeated request with the same --key gets the same response, and the handler does not run again. So a script may
     retry after a timeout.
     """
     from mesh.cli.output.values import parse

@@ -71,14 +71,14 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     "--no-keeper",
     is_flag=True,
     envvar="GOSSAMER_NO_KEEPER",
-    help="For laptops: keep no tasks or blobs for other members, and count for no majority.",
+    help="For laptops: store no tasks or blobs for other members, and do not count towards quorums.",
 )
 @click.option(
     "--machine",
     metavar="NAME",
     default=None,
     envvar="GOSSAMER_MACHINE",
-    help="Name of this machine; copies go to different ones first. Without it: from the system's and hardware's ids.",
+    help="Name of this machine, used to spread copies across machines. Default: derived from system and hardware ids.",
 )
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
 @click.option(
@@ -94,11 +94,11 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 )  # fmt: skip
 @click.option(
     "--log-level", type=click.Choice(LOG_LEVELS, case_sensitive=False), default=None, envvar="GOSSAMER_LOG_LEVEL",
-    help="Print log lines from this level on, also those of your own code. Without it: warning.",
+    help="Minimum log level, including for your own code. Default: warning.",
 )  # fmt: skip
 @log_format_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
-@click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
+@click.option("--chaos", is_flag=True, help="Allow commands to inject network partitions, for demos and tests.")
 @click.option(
     "--check",
     "is_checked",
@@ -234,7 +234,7 @@ def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> N
 @click.argument("name", required=False)
 @node_options
 def show_id(name: str | None, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Print a node's id, running or not. That of NAME, of --data, or of the node that runs."""
+    """Print the id of a running or stopped node. Select it by NAME or --data; the default is the running node."""
     from mesh.cli.commands.identity import node_id
 
     Output(json=as_json).value(str(node_id(name, data, mesh)))
@@ -258,7 +258,7 @@ def secret(as_json: bool) -> None:
 @click.option("--health", "with_health", is_flag=True, help="With --json: add lag, disk, release and more.")
 @node_options
 def members(with_health: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """List who is in the mesh, this node included.
+    """List the members of the mesh, this node included.
 
     The notes show a full disk, when an absent member was last seen, and how many of this node's changes to spaces a
     member has not stored yet. A keeper stores tasks and blobs for the others. A member with a disk is listed until it

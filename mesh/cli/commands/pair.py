@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 ENDS = {
     "expired": "the code has expired",
-    "no-tries": "the code has ended after three failed tries",
+    "no-tries": "the code was cancelled after three failed tries",
     "withdrawn": "the node is stopping",
 }
 
@@ -50,7 +50,7 @@ def pair(
     out = Output(json=as_json)
     if name is None:
         if ParameterSource.COMMANDLINE in map(ctx.get_parameter_source, ("key_file", "role")):
-            raise click.UsageError("an invitation is for a name: gossamer pair NAME --key FILE")
+            raise click.UsageError("an invitation needs a name: gossamer pair NAME --key FILE")
         with client_of(data, mesh, is_any=True) as client:
             _show(client.stream("pair"), out, None if data else client.data)
         return
@@ -108,6 +108,6 @@ def _show_code(event: dict[str, Any], out: Output) -> None:
         out.note(f"if it does not find this node, add: --join {address}")
     else:
         out.value(fields, f"on the new machine, run: gossamer up --join {address} --pair {code}")
-    out.note("waiting for up to ten minutes; Ctrl-C ends the code")
+    out.note("waiting for up to ten minutes; Ctrl-C cancels the code")
     if event["loopback_only"]:
         complain("only this machine can reach the node", "for other machines, restart it with another --listen")

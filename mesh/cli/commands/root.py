@@ -119,10 +119,10 @@ _add_extension_commands()
 @gossamer.command()
 @click.argument("shell", type=click.Choice(("bash", "zsh", "fish")))
 def completion(shell: str) -> None:
-    """Complete in your shell: eval "$(gossamer completion bash)"."""
+    """Set up shell completion: eval "$(gossamer completion bash)"."""
     from click.shell_completion import get_completion_class
 
     made = get_completion_class(shell)
     if made is None:
-        raise click.UsageError(f"click knows no completion for {shell}")
+        raise click.UsageError(f"shell completion is not available for {shell}")
     click.echo(made(gossamer, {}, "gossamer", "_GOSSAMER_COMPLETE").source())

@@ -17,7 +17,7 @@ def service() -> None:
 
 # Unknown options are those of `run` or `up`, which checks them. So a forgotten "--" does no harm.
 @service.command(context_settings={"ignore_unknown_options": True})
-@click.option("--print", "is_printed", is_flag=True, help="Only print the file of the service.")
+@click.option("--print", "is_printed", is_flag=True, help="Only print the service file.")
 @click.argument("words", nargs=-1, metavar="[-- run FILE ...]")
 @node_options
 def install(words: tuple[str, ...], is_printed: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:

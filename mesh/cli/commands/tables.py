@@ -86,7 +86,7 @@ def import_(
     try:
         b"a".decode(encoding or "utf-8", "ignore")
     except (LookupError, ValueError):
-        raise click.BadParameter("Python knows no such encoding; try cp1250", param_hint="--encoding") from None
+        raise click.BadParameter("unknown encoding; use a name such as cp1250", param_hint="--encoding") from None
     cls = load_model(model)
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}

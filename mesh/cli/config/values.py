@@ -43,12 +43,12 @@ def _single_value(option: click.Parameter, entry: ConfigEntry) -> Any:
     if isinstance(option.type, Seconds):
         value = _number_of(entry, "s")
     elif type(value) not in (str, int):
-        raise Misused(f"{entry.place} must be one text", "write it in quotes")
+        raise Misused(f"{entry.place} must be a single string", "write it in quotes")
     text = str(value)
     if re.search(r"[\0-\x1f]", text) and isinstance(option.type, click.Path):
         raise Misused(f"{entry.place} has a control character", "write a path with backslashes in 'single quotes'")
     if option.metavar == "HOST:PORT" and ":" not in text:
-        raise Misused(f"{entry.place} is no address", "write HOST:PORT, such as 127.0.0.1:8088")
+        raise Misused(f"{entry.place} is not a valid address", "write HOST:PORT, such as 127.0.0.1:8088")
     if entry.folder is not None:
         path = entry.folder / os.path.expanduser(text)  # noqa: PTH111 - stays as it is without a home
         is_invite_file = option.name == "invite" and os.path.exists(path)  # noqa: PTH110 - any text, any length
@@ -63,7 +63,7 @@ def _single_value(option: click.Parameter, entry: ConfigEntry) -> Any:
     try:
         return option.type.convert(text, option, None)
     except click.BadParameter as wrong:
-        raise Misused(f"{entry.place}: {wrong.message}", f"give what {option.opts[0]} takes") from None
+        raise Misused(f"{entry.place}: {wrong.message}", f"use a value that {option.opts[0]} accepts") from None
 
 
 def _with_variables(path: str, entry: ConfigEntry) -> str:

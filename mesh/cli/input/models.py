@@ -21,7 +21,7 @@ def load_model(target: str) -> Any:
     """The class in ``app:Sale``. Raises ``Misused``. An exception in its module propagates with its traceback."""
     place, _, name = target.rpartition(":")
     if not place or not all(map(str.isidentifier, name.split("."))):
-        raise Misused(f"{target!r} names no class", REMEDY)
+        raise Misused(f"{target!r} does not name a class", REMEDY)
     try:
         with redirect_stdout(sys.stderr):  # what the module prints must not end up in an export
             found: Any = load_module(Path(place), REMEDY)
@@ -36,5 +36,5 @@ def load_model(target: str) -> Any:
     try:
         model_of(found)
     except InvalidValue as wrong:
-        raise Misused(f"{target} is no model of a table", str(wrong)) from None
+        raise Misused(f"{target} is not a valid table model", str(wrong)) from None
     return found

@@ -111,7 +111,7 @@ def log_format_option(function: F) -> F:
         type=click.Choice(("text", "json"), case_sensitive=False),
         default="text",
         envvar="GOSSAMER_LOG_FORMAT",
-        help="json: one object a line, with the field names of the Elastic Common Schema.",
+        help="json: one object per line, with the field names of the Elastic Common Schema.",
     )(function)
 
 
@@ -146,7 +146,7 @@ def join_options() -> list[click.Option]:
     return [
         click.Option(
             ["--join"], metavar="HOST[:PORT]|URL", multiple=True, expose_value=False, callback=keep,
-            help="Use this member or one of this registry, and no node of this machine. May be repeated.",
+            help="Connect through this member or registry instead of a local node. May be repeated.",
         ),
         click.Option(
             ["--secret-file"], type=PathName(dir_okay=False), envvar="GOSSAMER_SECRET_FILE", expose_value=False,

@@ -44,7 +44,7 @@ def read_duration_ms(typed: str, option: str) -> int:
     """Return a duration of a second to a hundred years. A number is seconds. Raises ``BadParameter``."""
     seconds = duration_s(f"{typed}s" if typed.isdigit() else typed.strip())
     if seconds is None or not 1 <= seconds <= 36_500 * UNITS_S["d"]:
-        raise click.BadParameter(f"{typed!r} is no duration from 1s to 36500d; write 15m, 12h or 7d", param_hint=option)
+        raise click.BadParameter(f"duration must be 1s to 36500d, such as 15m or 7d, got {typed!r}", param_hint=option)
     return round(1000 * seconds)
 
 
@@ -61,5 +61,5 @@ def _date_ms(typed: str, option: Any) -> int:
     """Without a zone it is local time."""
     with suppress(ValueError, OverflowError, OSError):
         return max(0, round(datetime.fromisoformat(typed.strip()).timestamp() * 1000))
-    text = f"{typed!r} is no time; write a duration (30s, 15m, 2h, 1d, 1w), a date (2026-01-31), or 2026-01-31T14:00"
+    text = f"invalid time {typed!r}; use a duration (30s, 15m, 2h, 1d, 1w), a date (2026-01-31), or 2026-01-31T14:00"
     raise click.BadParameter(text, param_hint=option)

@@ -154,7 +154,7 @@ class EventPrinter:
                 return (
                     IS_COPY
                     if fact.is_copy
-                    else "this node was restored from a backup: `gossamer doctor` shows what waits"
+                    else "this node was restored from a backup: `gossamer doctor` shows what is on hold"
                 )
             case LogRenewed():
                 return f"this node continues in a new log: {escape(fact.reason)}"

@@ -66,7 +66,7 @@ class TableFile:
         unknown = stored.keys() - self._known
         if self._model is None:
             if unknown:
-                raise ControlError("the table has got a new field during the export", "export it again")
+                raise ControlError("a field was added to the table during the export", "export it again")
             return stored
         plain = self._model.plain(self._model.record(stored), {})
         self.unknown_fields |= unknown

@@ -45,7 +45,7 @@ def warn_of_dropped_options(options: UpOptions, data: Path) -> None:
     last = recall(data)
     if last.listen is not None and options.listen is None:
         complain(
-            f"the last start of this node had --listen {last.listen}, and this one has not",
+            f"the last start of this node had --listen {last.listen}, but this one does not",
             "give it again if members or a firewall rely on that address",
         )
     if options.recalls and not (options.is_mesh_given or options.data or last.secret_file):

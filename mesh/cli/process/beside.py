@@ -12,7 +12,7 @@ def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> 
     """Raises ``Misused`` if the settings of the other node are not enough to join."""
     if invitation.get("needs_invite") and invite is None:
         raise Misused(
-            f"a {what} is a member, and this mesh admits only by invitation", "give it its own, with --invite"
+            f"a {what} is a member, and this mesh admits only by invitation", "give it its own invitation with --invite"
         )
 
 

@@ -34,13 +34,13 @@ CAUSES = {
     ),
     WRONG_CODE: ("the code is wrong: {address} shows another", "check the digits; tries left: {tries_left}"),
     "used": ("the code of {address} was already used, and is good for one machine", NEW_CODE),
-    "no-tries": ("the code of {address} has ended after three failed tries", NEW_CODE),
+    "no-tries": ("the code of {address} was cancelled after three failed tries", NEW_CODE),
     "expired": ("the code of {address} has expired after ten minutes", NEW_CODE),
     "withdrawn": ("the code of {address} was withdrawn, since its `gossamer pair` has ended", NEW_CODE),
     "interrupted": ("pairing with {address} was interrupted ({detail})", f"try again, or {NEW_CODE}"),
     "other-mesh": ("{address} shows a code for the mesh {detail!r}", "leave out --mesh, or use another --data"),
-    "no-code": ("{address} shows no code", "run `gossamer pair` on that member, and let it wait"),
-    MALFORMED: ("{address} does not know pairing", "upgrade gossamer there, or pair with another member"),
+    "no-code": ("{address} shows no code", "run `gossamer pair` on that member, and keep it running"),
+    MALFORMED: ("{address} does not support pairing", "upgrade gossamer there, or pair with another member"),
     "unreachable": (
         "{address} cannot be reached ({detail})",
         "check that its node runs, and that the firewall there admits this TCP port",
@@ -48,7 +48,7 @@ CAUSES = {
 }
 NOT_FOUND = (
     f"no member that shows a code was found within {SEARCH_S:g} s; the code may be used or expired",
-    "let `gossamer pair` wait on a member. If it does, add the --join that it prints",
+    "keep `gossamer pair` running on a member. If it is, add the --join that it prints",
 )
 
 # A member keeps answering after its code has ended, so these may be about another code than the one that was typed.

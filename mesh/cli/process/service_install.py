@@ -54,7 +54,7 @@ def install(installer: Installer, plan: Plan) -> None:
         raise _failure(str(failed) or "interrupted", installer, plan) from None
     record_service_node(plan.data)
     if previous is not None and previous_node not in (None, plan.data.resolve()):
-        complain(f"the node in {previous_node} is no longer a service", "a user has one service")
+        complain(f"the node in {previous_node} is no longer a service", "each user can have only one service")
 
 
 def uninstall(installer: Installer) -> bool:

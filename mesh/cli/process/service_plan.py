@@ -91,7 +91,7 @@ def _read_words(words: Sequence[str], environment: dict[str, str]) -> _Typed:
     verb, *rest = words
     command = root.command.get_command(root, verb) if verb in ("up", "run") else None
     if command is None:
-        raise Misused(f"a service runs `up` or `run`, got {verb!r}", "write: gossamer service install -- run FILE")
+        raise Misused(f"a service must run `up` or `run`, got {verb!r}", "write: gossamer service install -- run FILE")
     with command.make_context(verb, rest, parent=root) as ctx:
         configuration = current_configuration()
     assert configuration is not None
@@ -201,4 +201,4 @@ def _check_characters(service: Service) -> None:
     texts = {repr(word): word for word in (*service.command, str(service.folder))}
     for what, text in (texts | dict(service.environment)).items():
         if any(unicodedata.category(character) in ("Cc", "Cs") for character in text):
-            raise Misused(f"{what} has a character that the file of a service cannot hold", "rename or change it")
+            raise Misused(f"{what} has a character that is not allowed in a service file", "rename or change it")

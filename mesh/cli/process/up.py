@@ -171,7 +171,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             continue
         except DataOfAnotherMesh as failed:
             remedy = f"start it with --mesh {failed.owner or 'and its former name'}, or use another --data"
-            raise ControlError(f"data directory {data} belongs to another mesh than {options.mesh}", remedy) from failed
+            raise ControlError(f"data directory {data} belongs to another mesh, not {options.mesh}", remedy) from failed
         except NotAdmitted as failed:
             raise ControlError(failed.trouble, failed.remedy) from failed
         except KeyFileUnsafe as failed:

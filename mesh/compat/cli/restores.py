@@ -7,8 +7,8 @@ from mesh.core.stopped_node import predates_format
 
 MARKS_SINCE = 4  # the first format whose release holds the open tasks of a restored directory
 OLDER_RELEASE = (
-    "warning: this backup is of release 0.3 or earlier. If you start such a release there, it holds nothing: open "
-    "tasks continue at once, and can repeat a `once`"
+    "warning: this backup is of release 0.3 or earlier. Such a release does not hold restored tasks: open tasks "
+    "continue at once, and can repeat a `once`"
 )
 
 

@@ -283,7 +283,7 @@ class TaskImport:
     async def _drop_duplicates(self, records: list[Record]) -> None:
         """``records``: the oldest first, which wins a tie."""
         self._context.emit(TaskDuplicated(self._id))
-        log.warning("members that were apart have each imported the task %s: check whether a step ran twice", self._id)
+        log.warning("the task %s was imported on both sides of a partition: check whether a step ran twice", self._id)
         # Members of 0.5 choose among the records that 0.3 has made by this rule. Another choice could drop both.
         migrated = [record for record in records if decode_head(record.header.head).is_migrated]
         migrated.sort(key=lambda record: not record.header.is_sealed)

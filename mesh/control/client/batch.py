@@ -61,18 +61,18 @@ class ClientBatch:
         """Return the table behind ``given``, if this batch can take a write to it."""
         table = live_object(given)
         if not isinstance(table, ClientTable):
-            raise TypeError(f"a batch writes to a table from `client.table()`, got {type(table).__name__}")
+            raise TypeError(f"table must come from `client.table()`, got {type(table).__name__}")
         if self._has_ended:
             raise Misuse("this batch has ended, so the write would be lost: move it into the `with` block")
         if table._memory is not self._memory:
             raise Misuse(f"the table {table._key!r} belongs to another client: use one `Client` for both")
         if self._tables and table._space != self._tables[0]._space:
             raise Misuse(
-                f"a batch is a change in one space, but writes to {self._tables[0]._space!r} and {table._space!r}: "
-                "keep these tables in one space, or use a batch for each"
+                f"a batch must stay in one space, but writes to {self._tables[0]._space!r} and {table._space!r}: keep "
+                "these tables in one space, or use a batch for each"
             )
         if len(self._writes) >= WRITES_MAX:
-            raise InvalidValue(f"a batch has at most {WRITES_MAX} writes: split it, or load the records with `update`")
+            raise InvalidValue(f"a batch may have at most {WRITES_MAX} writes: split it, or load with `update`")
         return table
 
     def _number_of(self, table: ClientTable[Any]) -> int:

@@ -17,7 +17,7 @@ NEXT_S = 0.25  # the next address is tried after this time, while the others go 
 
 REMEDIES = {  # of refusals that trying again does not change
     "wrong-mesh": "it belongs to another mesh; give the name of that one",
-    "wrong-secret": "its secret is another one, or only one of the two has a secret",
+    "wrong-secret": "its secret is different, or only one side has a secret",
     "wrong-version": "it runs a release without clients; upgrade it, or name another member",
     "not-invited": "not invited: only one of the two has an invitation; give the line from `gossamer invite`",
     "expired": "expired: the invitation was not used in time, or no node with the role admin renews certificates",
@@ -25,7 +25,7 @@ REMEDIES = {  # of refusals that trying again does not change
     "bad-certificate": "a certificate is not valid; use the invitation as `gossamer invite` printed it",
     "invitation-used": "a node has used this invitation; a client needs its own",
 }
-FAULTS = {"refused": "no node listens there", "timeout": "no answer", "tls": "what listens there is no node"}
+FAULTS = {"refused": "no node listens there", "timeout": "no answer", "tls": "not a gossamer node"}
 
 
 @dataclass(frozen=True, slots=True)

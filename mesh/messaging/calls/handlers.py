@@ -375,7 +375,7 @@ class Handlers:
         except ValueRefused as error:
             return fault_of(error, f"a message of {peer.short}", NOTHING)
         if (letter or context.key) and (broken := self._answers.fault) is not None:
-            return HandlerFault(DISK, f"nothing ran, it could not be remembered: {broken}")
+            return HandlerFault(DISK, f"it did not run, because the message could not be recorded: {broken}")
         if not context.key:
             return await self._run_message_handlers(peer, body, context, letter)
         slot: Slot = (peer, "", context.key)
@@ -482,7 +482,7 @@ class Handlers:
         self._answers.keep(slot, reply.body, lambda fault: None if kept.done() else kept.set_result(fault))
         if (fault := await kept) is None:
             return reply
-        words = f"it ran, but could not be remembered, and what it wrote to spaces was taken back: {fault}"
+        words = f"it ran, but could not be recorded, so its writes to spaces were rolled back: {fault}"
         return Reply(reply.number, DISK, encode_value(shortened(words)))
 
     async def _run_request(
@@ -531,7 +531,7 @@ class Handlers:
             is_own = message.name in self._registry.hooks.own
             if isinstance(error, AccessDenied) and is_own:  # a program's handler may have done part of its work
                 return Reply(number, DENIED, denial_body(error))
-            fault = fault_of(error, f"the question {message.name!r} of {peer.short}", context, span)
+            fault = fault_of(error, f"the request {message.name!r} of {peer.short}", context, span)
             return Reply(number, fault.error, encode_value(fault.words))
 
     # -- lost peers and shutdown -------------------------------------------------------------------------------------

@@ -70,8 +70,8 @@ class Registry:
         """Append a message handler. One that is defined again replaces its earlier version, at the same position."""
         if handler.is_stream:
             raise TypeError(
-                f"{handler.call!r} is an async generator: a message handler returns nothing. "
-                "Use @node.on(…) for a stream"
+                f"{handler.call!r} is an async generator, but a message handler must not yield. Use @node.on(…) for a "
+                "stream"
             )
         known = [handler if _is_redefinition(handler.call, old.call) else old for old in self.on_message]
         self.on_message = tuple(dict.fromkeys(known if handler in known else (*known, handler)))

@@ -206,7 +206,7 @@ class Direct:
         try:
             answer.set_result(decode_value(reply.body, extended=True))
         except ValueRefused as error:
-            answer.set_exception(HandlerFailed(peer, name, f"its answer cannot be decoded: {error}"))
+            answer.set_exception(HandlerFailed(peer, name, f"its response cannot be decoded: {error}"))
 
     def close(self) -> None:
         """Fail every request that waits for its reply."""

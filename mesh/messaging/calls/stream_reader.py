@@ -231,7 +231,7 @@ class StreamReaders:
         try:
             value = decode_value(item, extended=True)
         except ValueRefused as error:
-            raise HandlerFailed(reader.peer, reader.name, f"its answer cannot be decoded: {error}") from None
+            raise HandlerFailed(reader.peer, reader.name, f"its response cannot be decoded: {error}") from None
         self._taken(number, reader, len(item) + ITEM_EXTRA)
         return value
 
@@ -298,7 +298,7 @@ class StreamReaders:
         if reader is None or (reader.is_relayed and message.seq != reader.have + 1):
             return  # a heartbeat, a duplicate or an item after a gap; the next grant asks for what is missing
         if reader.arrived >= reader.granted:
-            self._on_fault(reader.peer, "a stream keeps to its credit")
+            self._on_fault(reader.peer, "a stream must not exceed its flow-control credit")
             return
         reader.have = message.seq
         reader.arrived += len(message.body) + ITEM_EXTRA

@@ -188,7 +188,7 @@ class StreamSenders:
         name = handler.request if isinstance(handler, UploadStream) else message.name
         capacity = self._for_mesh if self._registry.is_for_mesh(name) else self.for_program
         if key in self._feeds:
-            self._on_fault(peer, "a stream has a number of its own")
+            self._on_fault(peer, "stream numbers must be unique")
         elif message.name and (denial := self._registry.denial(peer, message.name)):
             self._out.send_soon(peer, StreamEnd(message.number, DENIED, denial_body(denial)))
         elif self._refuses(peer, message) or not capacity.may_start(peer) or not capacity.held.has_space(peer, size):

@@ -114,7 +114,7 @@ def answer_as(wanted: type[T], answer: Any, peer: NodeId, name: str) -> T:
     try:
         return body_as(answer, wanted)  # type: ignore[no-any-return]
     except BodyRefused as error:
-        raise HandlerFailed(peer, name, f"it ran, but its answer does not have the expected type: {error}") from None
+        raise HandlerFailed(peer, name, f"it ran, but its response does not have the expected type: {error}") from None
 
 
 class BodyType:

@@ -66,7 +66,7 @@ def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = 
     note = partial(write, log, extra={FIELDS: {"trace.id": span.trace_id, "span.id": span.span_id} if span else ids})
     match wrong:
         case BodyRefused():
-            note(logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s has an invalid body: %s", what, where, wrong)
             return HandlerFault(BODY, str(wrong))
         case ValueRefused():
             note(logging.WARNING, "%s%s: %s", what, where, wrong)
@@ -113,7 +113,7 @@ def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
             return AccessDenied(*(_escaped(str(field)) for field in value))
         words = _escaped(str(value))
     except ValueRefused as malformed:
-        words = f"in words that are no value: {malformed}"
+        words = f"its error message cannot be decoded: {malformed}"
     return BodyInvalid(peer, name, words) if error == BODY else HandlerFailed(peer, name, words)
 
 

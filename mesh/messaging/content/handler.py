@@ -22,7 +22,7 @@ class OutOfTime(Exception):
     """A handler did not end within its time, and was cancelled."""
 
     def __init__(self, limit_s: float) -> None:
-        super().__init__(f"its handler did not end within {limit_s:g} s, and was cancelled")
+        super().__init__(f"its handler did not finish within {limit_s:g} s, and was cancelled")
         self.limit_s = limit_s
 
 
@@ -34,8 +34,8 @@ def check_name(name: str) -> None:
     """Raise ``ValueError`` for an invalid request name. A peer that received one would close the link."""
     if not isinstance(name, str) or not 0 < len(name) <= TEXT_CHARS_MAX:
         raise ValueError(
-            f'a question has a name of 1 to {TEXT_CHARS_MAX} letters, as in request(to, "sum", …), not {name!r:.80}; '
-            "without one: node.send(…, ack=True), and @node.on_message there"
+            f'a request name must have 1 to {TEXT_CHARS_MAX} characters, as in request(to, "sum", …), got '
+            f"{name!r:.80}; for unnamed messages, use node.send(…, ack=True) and @node.on_message"
         )
 
 

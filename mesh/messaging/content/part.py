@@ -27,7 +27,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, repr_o
         given = [name for name in ("text", "raw", "url", "data") if getattr(self, name) is not None]
         if len(given) != 1:
             raise ValueError(
-                f"a part has exactly one of text, raw, url and data, got {' and '.join(given) or 'none of them'}"
+                f"a part must have exactly one of text, raw, url and data, got {' and '.join(given) or 'none of them'}"
             )
 
 

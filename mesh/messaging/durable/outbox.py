@@ -194,7 +194,7 @@ class Outbox:
         def lost(fault: StorageFault) -> None:
             self._shares.take(to, -letter.size)
             if not stored.done():
-                stored.set_exception(StorageFailed(f"the message was not taken: {fault}"))
+                stored.set_exception(StorageFailed(f"the message was not stored: {fault}"))
 
         self._append([letter], cuts, saved, lost)
         await stored

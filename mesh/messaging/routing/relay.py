@@ -215,7 +215,7 @@ class Relay:
             self._arrived[first] = message.number
             inner = decode(sender, plain)
             if not inner.relayed:
-                raise PeerFault(sender, "a link's own messages are not relayed")
+                raise PeerFault(sender, "link-level messages must not be relayed")
         except KindUnknown:
             self._drop(DropReason.UNKNOWN_KIND)
             return

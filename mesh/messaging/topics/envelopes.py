@@ -117,7 +117,7 @@ class Envelopes:
 
 def _decrypt(box: bytes, author: NodeId, cover: str, key: bytes) -> bytes:
     if len(box) < NONCE_BYTES + sodium.crypto_aead_xchacha20poly1305_ietf_ABYTES:
-        raise ValueError("the box is too short")
+        raise ValueError("the ciphertext is too short")
     nonce = box[:NONCE_BYTES]
     text = box[NONCE_BYTES:]
     return sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(text, author + cover.encode(), nonce, key)

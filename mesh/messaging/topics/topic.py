@@ -312,7 +312,7 @@ class Topics:
             or frame.stream != TOPICS
             or frame.items != frame.count
         ):
-            self._refuse(peer, "a topic frame is of this mesh and counts its messages", done)
+            self._refuse(peer, "a topic frame must belong to this mesh and have a correct message count", done)
             return
         slot = Slot(TOPICS, frame.origin)
         log = self._logs.get(slot)
@@ -372,7 +372,7 @@ class Topics:
         frame = pending.frame
         peer = pending.peer
         if not pending.is_genuine:
-            self._on_fault(peer, "a frame is signed by its origin")
+            self._on_fault(peer, "a frame must be signed by its origin")
         else:
             log = self._logs.use(Slot(TOPICS, frame.origin))
             if self._is_copy(peer, frame):

@@ -182,8 +182,8 @@ class SqliteStorage:
         if writer is None:
             if not salvage(self._path, may_lose_all=is_thorough or is_emptied):
                 raise StorageFault(
-                    f"{self._path} is broken, and nothing in it can be read. Restore a backup, or run `gossamer check "
-                    f"--data {self._path.parent}`, which moves it aside: its peers then return its spaces"
+                    f"{self._path} is corrupt, and nothing in it can be read. Restore a backup, or run `gossamer "
+                    f"check --data {self._path.parent}`, which moves it aside: its peers then return its spaces"
                 )
             log.warning("%s was damaged. What could be read is in a new file, and the old one is beside it", self._path)
             writer = self._connect()
@@ -277,10 +277,10 @@ class SqliteStorage:
     def fault(self, act: str, error: Exception) -> StorageFault:
         """Translate an error of SQLite into one that names the file and a remedy."""
         if self._is_closed:
-            return StorageFault(f"cannot {act} {self._path}: its node has ended")
+            return StorageFault(f"cannot {act} {self._path}: its node has stopped")
         if is_broken(error):
             self.mark_suspect()
-            return UncheckedDamage(f"{self._path} is broken ({error}); restart the node, which saves what is intact")
+            return UncheckedDamage(f"{self._path} is corrupt ({error}); restart the node, which saves what is intact")
         return StorageFault(f"cannot {act} {self._path}: {error}; nothing was written. Check space and permissions")
 
     def _check_place(self) -> None:
@@ -291,10 +291,10 @@ class SqliteStorage:
                     continue
                 what = "was replaced"
             except OSError as gone:
-                what = f"is not there any more ({gone.strerror})"
+                what = f"disappeared ({gone.strerror})"
             raise StorageFault(
-                f"{path} {what} while its node runs; nothing was written. Put back what was there, and the node goes "
-                "on by itself; or start it again, and it goes on with what is there now"
+                f"{path} {what} while its node was running; nothing was written. Put the original back to resume, or "
+                "restart the node to use the current files"
             )
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:

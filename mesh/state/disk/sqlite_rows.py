@@ -28,7 +28,7 @@ def is_intact(table: str, key: bytes, stored: bytes) -> bool:
 
 def create_table(connection: sqlite3.Connection, table: str) -> None:
     if not table.isidentifier():
-        raise ValueError(f"a table's name is an identifier, got {table!r}")
+        raise ValueError(f"table name must be an identifier, got {table!r}")
     connection.execute(f"CREATE TABLE IF NOT EXISTS {definition_of(table)}")
 
 

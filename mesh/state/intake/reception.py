@@ -88,7 +88,7 @@ class Reception:
             return
         known = frame.kind == KIND_CHANGES and frame.stream[0] != TRANSIENT
         if frame.mesh_tag != self._services.mesh.tag or not known:
-            self._refuse(peer, "a frame is of this mesh and of a known kind", done)
+            self._refuse(peer, "a frame must belong to this mesh and be of a known kind", done)
             return
         replica = self._replicas.get(frame.stream)
         try:
@@ -117,7 +117,7 @@ class Reception:
         peer = pending.peer
         try:
             if not pending.is_genuine:
-                self._services.on_fault(peer, "a frame is signed by its origin")
+                self._services.on_fault(peer, "a frame must be signed by its origin")
             elif self._authorization is None or self._authorization.admits(frame, peer):
                 replica = self._replicas.get(frame.stream) or self._claim(frame.stream)
                 if replica is not None:
@@ -178,7 +178,7 @@ class Reception:
     def on_proof(self, peer: NodeId, proof: Proof) -> None:
         """Handle a verified proof of a fork."""
         if not proof.has_one_predecessor:  # all nodes must truncate the log at the same position
-            self._services.on_fault(peer, "evidence about a space is two genuine frames after one predecessor")
+            self._services.on_fault(peer, "fork evidence must be two signed frames with the same predecessor")
             return
         try:
             self._prove(peer, proof)

@@ -95,7 +95,7 @@ class SnapshotParts:
             return
         if part.part >= transfer.granted:
             del self._transfers[peer]
-            self._services.on_fault(peer, "a snapshot's parts are sent as they are pulled")
+            self._services.on_fault(peer, "snapshot parts must be sent as requested")
             return
         transfer.unwritten.append(part.data)
         transfer.size += len(part.data)
@@ -134,7 +134,7 @@ class SnapshotParts:
         if not self._believes(peer, part.stream):
             return False
         if part.parts > _PARTS_MAX:
-            self._services.on_fault(peer, f"a snapshot has at most {SNAPSHOT_BYTES_MAX} bytes")
+            self._services.on_fault(peer, f"a snapshot must be at most {SNAPSHOT_BYTES_MAX} bytes")
             return False
         if (part.parts - 1) * CHUNK_BYTES_MAX >= self._services.config.snapshot_bytes_max:
             self._services.emit_dropped(DropReason.SNAPSHOT_TOO_LARGE)

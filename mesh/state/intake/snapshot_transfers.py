@@ -108,7 +108,7 @@ class SnapshotTransfers:
         stream = offer.stream
         size = len(offer.data) + sum(size for _, size in offer.chunks)
         if bool(offer.data) == bool(offer.chunks) or len(dict(offer.chunks)) != len(set(offer.chunks)):
-            self._services.on_fault(peer, "an offer has either a snapshot, or chunks with one size each")
+            self._services.on_fault(peer, "an offer must have either a snapshot, or chunks with one size each")
         elif not self._believes(peer, stream) or self._is_too_large(size):
             self._close_offer(peer, stream)
         elif self.fetches.source_of(stream) == peer or self._checking[peer] >= OPEN_OFFERS_MAX:

@@ -125,7 +125,7 @@ class Decisions:
             raise ValueError(f"space {name!r} is private, and cannot be dropped: delete its keys instead")
         generation = self.generations[name] + 1
         if generation > GENERATION_MAX or len(name.encode()) > STREAM_BYTES_MAX - MARK_BYTES_MAX:
-            raise ValueError(f"space {name!r} cannot be dropped: that takes a name of at most 121 bytes")
+            raise ValueError(f"space {name!r} cannot be dropped: its name must be at most 121 bytes")
         try:
             await self._write_drop(name, generation)
         except SpaceReadOnly:

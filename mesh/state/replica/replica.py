@@ -367,7 +367,7 @@ class Replica:
             return
         except CrdtError as error:
             if peer is not None:
-                services.on_fault(peer, f"a frame's body holds well-formed changes ({error})")
+                services.on_fault(peer, f"a frame's body must hold well-formed changes ({error})")
             return
         is_ready = len(changes) == 1 and self.doc.is_ready(changes[0])  # the usual case, and the cheaper check
         cause = None if is_ready else missing_cause(changes, state.seqs)
@@ -378,7 +378,7 @@ class Replica:
         events = self.doc.apply(changes, events=bool(self.watches), admitted=True)
         if log.actor in self.doc.actors.skipped and log.actor not in self._skipped:
             self._skipped.add(log.actor)
-            rule = f"a purge rests only on earlier operations (one in the space {self.title!r} was skipped)"
+            rule = f"a purge must depend only on earlier operations (one in the space {self.title!r} was skipped)"
             services.emit(PeerMisbehaved(log.slot.origin.node, rule))
         head = state.grow(log, frame)
         if has_packed(changes):

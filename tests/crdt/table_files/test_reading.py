@@ -89,14 +89,14 @@ def test_cells_are_read(annotation: Any, cells: list[str], values: list[Any]) ->
         (date, ["03/04/2026"], "can mean 2026-04-03 or 2026-03-04: write it as 2026-12-31"),
         (date, ["13/04/2026", "04/13/2026"], "in another order than '13/04/2026' in row 2"),
         (date, ["31.12.26"], "without its century"),
-        (date, ["30.02.2026"], "not a day of the calendar"),
+        (date, ["30.02.2026"], "not a valid calendar date"),
         (date, ["46387"], "is not a date"),
         (date, ["2026-12-31 14:30"], "has a time"),
         (time, ["25:00"], "is not a time"),
         (timedelta, ["1:30"], "is not a duration"),
         (bool, ["maybe"], "write TRUE or FALSE"),
         (Payment, ["cheque"], "write one of: cash, card"),
-        (Literal["mb", "MB"], ["Mb"], "can mean several choices"),
+        (Literal["mb", "MB"], ["Mb"], "matches several choices"),
         (list[str], ["a, b"], "is not JSON"),
         (list[float], ["[NaN]"], "NaN cannot be stored"),
         (list[int], ["[" * 5000 + "]" * 5000], "too deep"),
@@ -119,8 +119,8 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
         (b"tea,1\nrum,2", None, "row 1: neither 'tea' nor a row below it names a field"),
         (b"name,cuont\ntea,1", None, "row 1, column 'cuont': the model has no such field: rename it to count"),
         (b"id,name\n1,tea", None, "give --id id"),
-        (b"name,Name\ntea,rum", None, "column 'Name': an earlier column has the same meaning"),
-        (b"no,name,no\n1,tea,2", "no", "column 'no': an earlier column has the same meaning"),
+        (b"name,Name\ntea,rum", None, "column 'Name': an earlier column maps to the same field"),
+        (b"no,name,no\n1,tea,2", "no", "column 'no': an earlier column maps to the same field"),
         (b"count\n1", None, "no column for the field 'name'"),
         (b"name\ntea", "no", "no column 'no' for the ids: give --id one of: name"),
         (b"no,name\n1,tea\n\n1,rum", "No", "row 4, column 'no': row 2 has the id '1' too"),
@@ -138,7 +138,7 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
             "row 2: '2' is in column A, which has no name: name the column, or remove it; if",
         ),
         (b"count,name\n1,tea,green\n2,rum,white", None, "row 2: it has 3 cells"),
-        (b"name,Name?\ntea,rum", None, "column 'Name?': an earlier column has the same meaning"),
+        (b"name,Name?\ntea,rum", None, "column 'Name?': an earlier column maps to the same field"),
         (b"name,count (kg)\ntea,1", None, "column 'count (kg)': the model has no such field"),
         (b'[{"name": "a"}]\n[{"name": "b"}]', None, "line 2: the file continues after its array"),
         (b'[{"name": "a"}\n {"name": "b"}]', None, "line 2: this is not JSON (Expecting ',' delimiter: character 2)"),
@@ -159,7 +159,7 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
         (b'[{"name": "a"}, {"name": "b", "x": 1}]', None, "item 2, field 'x': the model has no such field"),
         (b'[{"name": "a"}, {"count": 1}]', None, "item 2, field 'name': it is missing"),
         (b'[{"name": "a"}, 5]', None, "item 2: this is not an object"),
-        (b'[{"name": "a", "no": true}]', "no", "an id is a text or a whole number"),
+        (b'[{"name": "a", "no": true}]', "no", "an id must be a string or an integer"),
         (b'[{"name": "\\ud800"}]', None, "item 1, field 'name'"),
     ],
 )
@@ -243,7 +243,7 @@ def texts_of(content: bytes, **options: Any) -> list[str]:
 
 
 def test_two_currencies_in_a_column_are_refused() -> None:
-    with pytest.raises(BadFile, match=r"row 3, column 'value'.*another currency"):
+    with pytest.raises(BadFile, match=r"row 3, column 'value'.*different currency"):
         column(Decimal, "1,00 €", "1,00 CHF")
 
 

@@ -129,7 +129,7 @@ def test_one_of_several_sheets_has_to_be_named() -> None:
         values(saved(workbook), int)
     with pytest.raises(BadFile, match="no sheet 'Otter'"):
         values(saved(workbook), int, sheet_name="Otter")
-    with pytest.raises(BadFile, match="no workbook"):
+    with pytest.raises(BadFile, match="not a workbook"):
         values(b"name,value", int, sheet_name="Other")
     assert values(saved(workbook), int, sheet_name="Other") == [2]
     other.sheet_state = "hidden"

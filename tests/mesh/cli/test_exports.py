@@ -165,7 +165,7 @@ def test_a_directory_that_cannot_be_read_whole_is_reported(capsys: Capture) -> N
         assert run(words.split()) == code
         return capsys.readouterr().err
 
-    assert "is no data directory" in fails("export", 3)
+    assert "is not a data directory" in fails("export", 3)
     with Node(data="data", **LOCAL) as node:
         node.counter("sold").increment()
         assert "control socket" in fails("export")

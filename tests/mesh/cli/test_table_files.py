@@ -173,7 +173,7 @@ async def test_a_model_is_loaded_from_a_file_that_prints(capsys: Capture) -> Non
             ("till_models:Til", "did you mean 'Till'"),
             ("till_models", "such as app:Sale"),
             ("no_models:Till", "no file or module"),
-            ("till_models:msgspec", "no model of a table"),
+            ("till_models:msgspec", "not a valid table model"),
         ):
             assert await gossamer("table", "export", "tills", "--model", model) == 2
             assert text in capsys.readouterr().err

@@ -45,7 +45,7 @@ def test_nobody_there_to_handle_it_is_told(world: World, start: Start) -> None:
     a, b = start(2)
     with pytest.raises(NoHandler, match="on_message"):
         world.run(a.node.send(b.node.id, 1, ack=True))
-    with pytest.raises(ValueError, match="has a name"):
+    with pytest.raises(ValueError, match="request name must"):
         b.node.on("")
     with pytest.raises(ValueError, match="ack=True"):
         world.run(a.node.request(b.node.id, ""))

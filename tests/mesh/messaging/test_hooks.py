@@ -182,6 +182,6 @@ def test_a_hook_with_a_mistake_changes_nothing_and_is_logged(
         with pytest.raises(HandlerFailed, match="ZeroDivisionError"):
             world.run(a.node.request(b.node.id, "fail"))
     assert len(recorder.ended) == 24
-    mistakes = [each for each in caplog.records if "the node goes on" in each.message]
+    mistakes = [each for each in caplog.records if "; ignored" in each.message]
     assert len(mistakes) == (0 if hook is _swallows else 8), "the 1st, 2nd, 4th and 8th of each node, not all 12"
     assert all(each.exc_info for each in mistakes)

@@ -199,7 +199,7 @@ def test_what_the_disk_refuses_to_remember_is_taken_back_and_told_and_nothing_ru
         ran.append(message.body)
 
     with b.failing_disk():
-        with pytest.raises(HandlerFailed, match=r"remembered.*taken back"):
+        with pytest.raises(HandlerFailed, match=r"recorded.*rolled back"):
             world.run(a.node.request(there, "book", key="k"))
         assert b.node.counter("booked").value == 0
         with pytest.raises(Busy):

@@ -67,16 +67,16 @@ def test_what_is_no_proof_is_refused() -> None:
         LIAR, MESH, stream="t", log=b"12345678", first=1, count=1, hlc=1, previous=GENESIS, items=[b"\x02"]
     )
     for pair in ((one, one), (one, two), (one, elsewhere)):
-        with pytest.raises(FrameInvalid, match="contradict"):
+        with pytest.raises(FrameInvalid, match="conflicting"):
             Proof.read(Evidence(pair[0].stub(), pair[1].stub()))
     with pytest.raises(FrameInvalid):
         Proof.read(Evidence(one.stub(), b"x"))
     forged = bytearray(other.stub())
     forged[-1] ^= 1
     proof = Proof.read(Evidence(one.stub(), bytes(forged)))
-    with pytest.raises(FrameInvalid, match="genuine"):
+    with pytest.raises(FrameInvalid, match="two signed"):
         proof.verify(MESH, ED25519)
-    with pytest.raises(FrameInvalid, match="genuine"):
+    with pytest.raises(FrameInvalid, match="two signed"):
         Proof.read(Evidence(one.stub(), other.stub())).verify(admission("n", secret=None, open=True), ED25519)
 
 

@@ -164,7 +164,7 @@ def test_nothing_that_was_signed_under_the_former_id_is_taken_from_a_link() -> N
     a.receive(liar.id, later)
     table.env.run_for(0.1)
     assert a.space().value == {"n": 1}
-    assert a.faults == [(liar.id, "a frame is signed by its origin")]
+    assert a.faults == [(liar.id, "a frame must be signed by its origin")]
     assert not is_signed_frame(marked(later, MESH.id))  # so it is not read as one
 
 

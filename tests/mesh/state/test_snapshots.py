@@ -44,7 +44,7 @@ def test_a_snapshot_speaks_for_its_sender_its_stream_and_real_frames_only() -> N
     other = Peer(Table(), "other")
     with pytest.raises(PeerFault, match=r"signed.*sender"):
         Snapshot.check(other.id, "main", raw, MESH, a.env.suite)
-    with pytest.raises(PeerFault, match="the stream"):
+    with pytest.raises(PeerFault, match="requested stream"):
         Snapshot.check(a.id, "another", raw, MESH, a.env.suite)
     snapshot = Snapshot.parse(raw)
     (origin,) = snapshot.stubs
@@ -138,7 +138,7 @@ def test_a_snapshot_is_pulled_and_who_sends_more_than_that_is_at_fault() -> None
     assert pulls()[-1] == 20 + PARTS_AHEAD and not a.faults
     inside.transfers(inside.transfers(a.spaces).parts)[b.id].granted = 20
     inside.receive(a.spaces, b.id, SnapshotPart("main", 7, 20, 40, b"x"))
-    assert a.faults == [(b.id, "a snapshot's parts are sent as they are pulled")]
+    assert a.faults == [(b.id, "snapshot parts must be sent as requested")]
     inside.receive(a.spaces, b.id, SnapshotPart("main", 8, 0, 65535, b"x"))
     assert len(a.faults) == 2 and not inside.transfers(a.spaces).parts
 

@@ -227,7 +227,7 @@ async def test_a_table_is_read_through_its_latest_model(node, caplog):
         ("SELECT a.till, b.till FROM sales a, sales b", "2 columns named 'till'"),
         ("SELECT rowid FROM sales", "no such column.*'_id'"),
         ("SELECT ?", "bindings"),
-        ("SELECT :till", "'till' has a name"),
+        ("SELECT :till", "named parameter 'till'"),
         ("SELECT 1; SELECT 2", "one SELECT"),
         ("", "one SELECT"),
         ("SELECT '\0'", "one SELECT"),

@@ -191,7 +191,7 @@ def test_what_no_start_would_find_is_not_taken_for_written(directory: str, what:
     storage.commit([("frames", b"a", b"kept")])
     what(Path(directory))
     for _ in range(2):
-        with pytest.raises(StorageFault, match=r"(not there any more|replaced).*nothing was written.*start it again"):
+        with pytest.raises(StorageFault, match=r"(disappeared|replaced).*nothing was written.*restart the node"):
             storage.commit([("frames", b"b", b"lost")])
     assert rows(storage, "frames") == [(b"a", b"kept")]
     if what in (rename, unmount, restore):
@@ -213,9 +213,9 @@ def test_a_value_too_large_and_a_closed_storage_are_no_damage(directory: str) ->
     with pytest.raises(StorageFault, match="too big") as large:
         storage.commit([("frames", b"b", bytes(2000))])
     storage.close()
-    with pytest.raises(StorageFault, match=r"node.*ended") as closed:
+    with pytest.raises(StorageFault, match=r"node.*stopped") as closed:
         storage.get("frames", b"a")
-    with pytest.raises(StorageFault, match=r"node.*ended"), storage.reader():
+    with pytest.raises(StorageFault, match=r"node.*stopped"), storage.reader():
         pass
     assert "broken" not in str(large.value) + str(closed.value)
 
@@ -256,7 +256,7 @@ def test_a_record_that_moved_to_another_key_is_not_believed(directory: str) -> N
 def test_a_file_that_is_no_database_names_itself_and_the_remedy(directory: str) -> None:
     Path(directory).mkdir()
     (Path(directory) / FILE).write_bytes(b"not a database, by any means" * 100)
-    with pytest.raises(StorageFault, match=r"state\.db.*broken.*aside"):
+    with pytest.raises(StorageFault, match=r"state\.db.*corrupt.*aside"):
         SqliteStorage(directory)
     (Path(directory) / FILE).unlink()
     SqliteStorage(directory).close()  # the refused attempt did not keep the lock

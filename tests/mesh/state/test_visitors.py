@@ -212,7 +212,7 @@ def test_a_visitor_behind_a_cut_delays_nothing_and_its_writes_count_later(world:
         leave_garbage(home)
         world.run_until(lambda: len(home.node.members()) == 1, within=40.0)
         assert not has_garbage(home)
-        assert "did not stop in order" in delays(home)
+        assert "did not shut down cleanly" in delays(home)
     world.run_until(lambda: visits(home) == 2 and agree(home, visitor), within=60.0)
 
 

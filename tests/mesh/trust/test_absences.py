@@ -144,7 +144,7 @@ def test_the_end_of_a_certificate_shows_in_metrics_probes_and_errors(world: Worl
     world.run_for(LIFE_S * 0.6)
     assert 0 < remaining(a)[0] < LIFE_S / 2 and findings(a, "bad") and not readiness()
     world.run_for(LIFE_S)
-    assert remaining(a) == [0] and "certificate has ended" in readiness()
+    assert remaining(a) == [0] and "certificate has expired" in readiness()
     with pytest.raises(NoQuorum, match="expired certificate"):
         world.run_in(a, a.node.kv("k").get("key"))
     issuer.restart()

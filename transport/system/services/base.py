@@ -70,7 +70,7 @@ def call(*command: str, env: Mapping[str, str] | None = None) -> str:
     except OSError as failed:
         raise ServiceFailed(f"cannot run {command[0]}: {failed.strerror}") from None
     except subprocess.TimeoutExpired:
-        raise ServiceFailed(f"`{shlex.join(command)}` has not ended within {timeout_s} s") from None
+        raise ServiceFailed(f"`{shlex.join(command)}` timed out after {timeout_s} s") from None
     if done.returncode:
         cause = done.stderr.strip().partition("\n")[0].rstrip(".") or f"exit code {done.returncode}"
         raise ServiceFailed(f"`{shlex.join(command)}` failed: {cause}")

@@ -61,7 +61,7 @@ class WindowsLogin:
         line = subprocess.list2cmdline(self._command)
         if len(line) > RUN_CHARS_MAX:
             raise ServiceFailed(
-                f"Windows starts no command of over {RUN_CHARS_MAX} characters at login: {line}",
+                f"a Windows login command must be at most {RUN_CHARS_MAX} characters: {line}",
                 "install gossamer in a folder with a shorter path",
             )
 

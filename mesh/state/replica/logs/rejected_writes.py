@@ -103,8 +103,8 @@ def report_stuck(state: SpaceState, frames: list[SignedFrame]) -> Actions:
         if waiting and origin.node == state.node:
             hole = f"operations {log.head.seq + 1} to {waiting[0].first - 1} are"
             if waiting[0].first == log.head.seq + 1:
-                hole = "what they rest on is"
-            reason = f"{hole} damaged on this disk, and these wait until a peer brings them"
+                hole = "their dependencies are"
+            reason = f"{hole} damaged on this disk; these writes wait until a peer supplies the missing ones"
             yield _loss_report(state, log.slot, waiting, reason)
 
 

@@ -62,8 +62,8 @@ def actor_of(state: SpaceState, name: str) -> str:
     try:
         return str(Origin.parse(str(name)))
     except ValueError:
-        why = f"has {len(found)} open logs" if found else "is no node that has written"
-        raise ValueError(f"{name} {why} in {state.title!r}: give its `space.actor`, read there") from None
+        why = f"has {len(found)} open logs" if found else "is not a known writer"
+        raise ValueError(f"{name} {why} in {state.title!r}: pass the `space.actor` of that node") from None
 
 
 def is_snapshot_beyond(state: SpaceState, peer: NodeId, beyond: LogClosed) -> bool:

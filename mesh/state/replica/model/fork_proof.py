@@ -15,7 +15,7 @@ from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub
 from mesh.transport.identity import Mesh, NodeId, Suite
 
-RULE = "evidence is two genuine frames of one log that contradict each other"
+RULE = "fork evidence must be two signed, conflicting frames of one log"
 
 
 class Proof(NamedTuple):

@@ -96,7 +96,7 @@ def changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> list
 def _changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> list[Change]:
     changes = Change.from_items(actor, frame.first, frame.hlc, frame.body, frame.items)
     if sum([change.count for change in changes]) != frame.count:
-        raise CrdtError(f"a frame of {frame.count} operations holds others")
+        raise CrdtError(f"frame body does not contain the {frame.count} operations that its header declares")
     if forks:
         for change in changes:
             detach(change, forks)

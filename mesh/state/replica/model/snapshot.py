@@ -241,19 +241,19 @@ class Snapshot:
         Run it on a thread: it takes 40 us for each log, and decodes the state with ``compute`` (see ``Env``).
         """
         if not SIGNATURE_BYTES < len(raw) <= SNAPSHOT_BYTES_MAX:
-            raise PeerFault(peer, f"a snapshot of {len(raw)} bytes")
+            raise PeerFault(peer, f"invalid snapshot size: {len(raw)} bytes")
         body = memoryview(raw)[:-SIGNATURE_BYTES]
         signature = bytes(raw[-SIGNATURE_BYTES:])
         if not verify(suite, peer, PURPOSE, mesh.id, hashlib.sha256(body).digest(), signature):
-            raise PeerFault(peer, "a snapshot is signed by its sender")
+            raise PeerFault(peer, "a snapshot must be signed by its sender")
         try:
             snapshot = cls.parse(raw)
         except PeerFault as fault:
             raise PeerFault(peer, fault.rule) from None
         if snapshot.stream != stream or any(stub.stream != stream for stub in snapshot.stubs.values()):
-            raise PeerFault(peer, "a snapshot is of the stream that was asked for")
+            raise PeerFault(peer, "a snapshot must belong to the requested stream")
         if not all(stub.is_vouched or stub.is_authentic(mesh, suite) for stub in snapshot.stubs.values()):
-            raise PeerFault(peer, "the stubs in a snapshot are signed by their origins")
+            raise PeerFault(peer, "the stubs in a snapshot must be signed by their origins")
         checked: Snapshot | str | None = compute(len(snapshot.state), _check_state, snapshot, spool)
         if isinstance(checked, str):
             raise PeerFault(peer, checked)
@@ -267,9 +267,9 @@ def _check_state(snapshot: Snapshot, spool: Spools) -> Snapshot | str | None:
         paging.check_maps(doc, snapshot.maps)
         holes.check(snapshot.coverage)
     except CrdtError as error:
-        return f"a snapshot's state must be one ({error})"
+        return f"a snapshot's state must be well formed ({error})"
     if dict(doc.clock) != snapshot.clock:
-        return "a snapshot's state is exactly what its logs say"
+        return "a snapshot's state must match its logs"
     return snapshot.with_state_of(doc, spool) if not snapshot.maps and paging.has_large_maps(doc) else None
 
 

@@ -46,7 +46,7 @@ DISPENSABLE = frozenset(
 )
 OF_SPACES = (records.BASE, records.FRAMES, HOLES)
 BLOB_STORE = "mesh.blobs"  # named here, since a stopped node is checked without its extensions
-ACCEPT = "restore a backup, or give up what is lost: gossamer check --accept"
+ACCEPT = "restore a backup, or accept the loss: gossamer check --accept"
 
 
 class SpaceOnDisk(NamedTuple):
@@ -185,7 +185,7 @@ def _describe(place: Place, loss: Loss, is_listed: Callable[[str], bool]) -> Los
         text = f"the store {_name_in(key)!r} has a damaged record"
         return LostData("", text, f"put or delete its key, {ACCEPT}")
     if table not in OF_SPACES:
-        return LostData("", f"this node's database has a damaged record in its part {table!r}", ACCEPT)
+        return LostData("", f"this node's database has a damaged record in the table {table!r}", ACCEPT)
     space = space_of(place)
     remedy = f"run this node together with a member that has the space. If there is none, {ACCEPT}"
     if not is_listed(space):

@@ -46,7 +46,7 @@ def test_restore_warns_that_an_earlier_release_holds_no_tasks(tmp_path: Path, is
         (tmp_path / "a/state.format").write_bytes(b"3\n")
     create_backup(tmp_path / "file", tmp_path / "a")
     done = Nodes(tmp_path).run("restore", str(tmp_path / "file"), "--data", str(tmp_path / "new"), "--json")
-    assert done.returncode == 0 and ("holds nothing" in done.stderr) == is_old
+    assert done.returncode == 0 and ("does not hold restored tasks" in done.stderr) == is_old
 
 
 async def test_audit_verify_names_the_restore_that_has_shortened_a_log(tmp_path: Path) -> None:

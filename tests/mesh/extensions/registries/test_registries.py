@@ -72,7 +72,7 @@ def test_an_outage_is_shown_and_ends_by_itself() -> None:
         assert [each.text for each in world.run(diagnosis(late.node))] == [
             "no other member is alive",
             "registry python:///MemoryRegistry is down: ConnectionError: the registry is down",
-            "the join state of this node is alone: it has no sign of a mesh, and acts as a mesh of one",
+            "the join state of this node is alone: it has found no other members, and acts as a mesh of one",
         ]
         with pytest.raises(TimeoutError, match=r"MemoryRegistry.* down"):
             world.run_in(late, late.node.wait_for_members(2, timeout=0.1))
