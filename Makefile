@@ -11,6 +11,7 @@ FAST   := $(VENV)/.fast-tests
 CONSTRAINTS := constraints.txt
 SERVICES := .venv-services
 WINDOWS := .venv-windows
+VM := .venv-vm
 PREVIOUS_COMMIT := e917dea
 PREVIOUS := .venv-$(PREVIOUS_COMMIT)
 PYTHON ?= $(shell for p in python3.14 python3.13 python3.12 python3.11 python3 python; do \
@@ -22,7 +23,7 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test test-all test-releases test-previous test-services test-windows coverage durations constraints
+.PHONY: help demo test test-all test-releases test-previous test-services test-windows test-vm coverage durations constraints
 .PHONY: soak fuzz lint docs bench performance format clean
 .SILENT:
 
@@ -34,6 +35,7 @@ help:
 	echo "make test-previous  the tests that compare with the previous release, which is installed from the git history"
 	echo "make test-services  the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
 	echo "make test-windows   the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
+	echo "make test-vm        systemd, Docker and power cuts on an emulated machine; slow (Debian on x86-64, as root)"
 	echo "make coverage       the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
 	echo "make durations      times all tests, and chooses the fast ones anew"
 	echo "make constraints    pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
@@ -83,6 +85,10 @@ test-services: $(VENV)/.adapters
 test-windows: $(STAMP) $(WINDOWS)/.installed
 	.ci/test-windows $(WINDOWS) --numprocesses 2 --dist loadfile --max-worker-restart 0 --hypothesis-profile few $(TESTS)
 	GOSSAMER_WINDOWS=$(WINDOWS) $(BIN)/python -m pytest tests/wine
+
+test-vm: $(STAMP)
+	.ci/install-vm $(VM)
+	GOSSAMER_VM=$(VM) $(BIN)/python -m pytest --timeout 3600 $(or $(TESTS),tests/vm)
 
 soak: $(VENV)/.adapters
 	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' --timeout 3600 $(TESTS)

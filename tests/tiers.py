@@ -38,6 +38,7 @@ NEVER_FAST = (
     "tests/test_packages.py",
     "tests/test_web_apps.py",
     "tests/test_web_tables.py",
+    "tests/vm/",
     "tests/windows/",
     "tests/wine/",
 )
