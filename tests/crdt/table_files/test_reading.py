@@ -87,7 +87,7 @@ def test_cells_are_read(annotation: Any, cells: list[str], values: list[Any]) ->
         (float, ["1e999"], "too large"),
         (Decimal, ["4,20 kg"], "without a unit"),
         (date, ["03/04/2026"], "can mean 2026-04-03 or 2026-03-04: write it as 2026-12-31"),
-        (date, ["13/04/2026", "04/13/2026"], "in another order than '13/04/2026' in row 2"),
+        (date, ["13/04/2026", "04/13/2026"], "differently from '13/04/2026' in row 2"),
         (date, ["31.12.26"], "without its century"),
         (date, ["30.02.2026"], "not a valid calendar date"),
         (date, ["46387"], "is not a date"),

@@ -217,7 +217,7 @@ def test_a_value_too_large_and_a_closed_storage_are_no_damage(directory: str) ->
         storage.get("frames", b"a")
     with pytest.raises(StorageFault, match=r"node.*stopped"), storage.reader():
         pass
-    assert "broken" not in str(large.value) + str(closed.value)
+    assert "corrupt" not in str(large.value) + str(closed.value)
 
 
 def flip(path: Path, needle: bytes) -> None:
