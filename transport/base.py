@@ -214,7 +214,7 @@ class HasRound(Protocol):
 
 
 Put = tuple[str, bytes, bytes]  # a write: table, key, value
-Cut = tuple[str, bytes, bytes]  # a range to delete: table, first key, key after the last
+KeyRange = tuple[str, bytes, bytes]  # a range to delete: table, first key, key after the last
 
 
 class Records(Protocol):
@@ -236,8 +236,8 @@ class Storage(Records, Protocol):
     ``get`` may be called on any thread, but ``scan`` only on the event loop. Other threads scan through ``reader``.
     """
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        """Apply the cuts, then the puts. This blocks and must not overlap, so offload it to ``Thread.DISK``."""
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
+        """Apply the deletes, then the puts. This blocks and must not overlap, so offload it to ``Thread.DISK``."""
 
     def reader(self) -> AbstractContextManager[Records]:
         """Open a view of the same records, for offloaded work that reads many of them."""

@@ -281,8 +281,8 @@ class Admission:
         held = self.trust.held
         if self._has_joined and held.keys() != self._stored:
             puts = [(STATEMENTS, id, held[id].raw) for id in sorted(held.keys() - self._stored)]
-            cuts = [(STATEMENTS, id, id + b"\0") for id in sorted(self._stored - held.keys())]
-            self._runtime.spaces.keep(puts, cuts)
+            deletes = [(STATEMENTS, id, id + b"\0") for id in sorted(self._stored - held.keys())]
+            self._runtime.spaces.keep(puts, deletes)
             self._stored = set(held)
 
     async def flush(self) -> None:

@@ -80,15 +80,15 @@ class Table:
         return self._journal.fault
 
     def write(
-        self, puts: Iterable[tuple[bytes, bytes]], cuts: Iterable[tuple[bytes, bytes]], saved: Callable[[], None]
+        self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[tuple[bytes, bytes]], saved: Callable[[], None]
     ) -> None:
-        """Remove the ranges ``cuts`` and store ``puts`` atomically, then call ``saved``.
+        """Remove the ranges ``deletes`` and store ``puts`` atomically, then call ``saved``.
 
         Writes keep their order, and share commits. While there is a ``fault`` they wait for the disk, so the caller
         has to limit them.
         """
         name = self._name
-        self._journal.append([(name, *put) for put in puts], [(name, *cut) for cut in cuts], saved=saved)
+        self._journal.append([(name, *put) for put in puts], [(name, *key_range) for key_range in deletes], saved=saved)
 
 
 def open_directory(data: Path) -> Storage | None:

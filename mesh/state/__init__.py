@@ -13,7 +13,7 @@ The package uses these terms:
     stub      the signed header of a frame, without its body
     base      the snapshot that has replaced the compacted frames
     floor     the position up to which a log is compacted; its *head* is the position up to which it is applied
-    cut       one position in each log; in a commit, a range of keys to delete (``Cut``)
+    cut       one position in each log, as in a consistent cut
     trunk     a document without its large maps, which are stored in *blocks* and read on demand
     packed    of a change: one operation creates many records, which release 0.5 cannot read
     spool     a buffer that moves to a file when it grows large

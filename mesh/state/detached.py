@@ -29,7 +29,7 @@ from mesh.state.disk.volume import directory_of
 from mesh.state.replica.compaction.base import end_loan
 from mesh.state.replica.model.bundle import BundleWriter
 from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, Cut, Storage, StorageFault, Thread
+from mesh.transport.base import SECOND, KeyRange, Storage, StorageFault, Thread
 from mesh.transport.offload import offloaded
 from mesh.transport.system import at_fork, files
 
@@ -189,11 +189,11 @@ class _DetachedSpace:
         self._copy = written.finish()
         self._saved = {}
 
-    def save(self, cuts: Sequence[Cut]) -> None:
-        """Keep the blocks that are about to be deleted by ``cuts``."""
+    def save(self, ranges: Sequence[KeyRange]) -> None:
+        """Keep the blocks that are about to be deleted with ``ranges``."""
         if self._copy is not None:
             return
-        sizes = {digest: self._sizes[digest] for cut in cuts for digest in self._within(cut)}
+        sizes = {digest: self._sizes[digest] for key_range in ranges for digest in self._within(key_range)}
         self._saved_bytes += sum([size for digest, size in sizes.items() if digest not in self._saved])
         if self._saved_bytes > SAVED_BYTES_MAX:
             self.copy()
@@ -202,8 +202,8 @@ class _DetachedSpace:
             with suppress(StorageFault):
                 self._saved[digest] = self.read(digest)
 
-    def _within(self, cut: Cut) -> list[bytes]:
-        _, first, after = cut
+    def _within(self, key_range: KeyRange) -> list[bytes]:
+        _, first, after = key_range
         is_one = after == first + b"\0"
         candidates = self._sizes.keys() & {first[-DIGEST_BYTES:]} if is_one else self._sizes
         return [digest for digest in candidates if first <= self._key + digest < after]
@@ -249,10 +249,10 @@ class _StoppedDirectory:
                 return storage.get(table, key)
         return self.database.get(table, key)
 
-    def save(self, cuts: Sequence[Cut]) -> None:
+    def save(self, ranges: Sequence[KeyRange]) -> None:
         for reference in self._spaces:
             if (space := reference()) is not None:
-                space.save(cuts)
+                space.save(ranges)
 
 
 def on_storage_opened(storage: Storage) -> None:
@@ -266,12 +266,12 @@ def on_storage_opened(storage: Storage) -> None:
     assert isinstance(storage, SqliteStorage)
     stopped.database.directory = storage.directory  # it may have been renamed
     stopped.storage = storage
-    storage.before_cuts = partial(_before_cuts, weakref.ref(stopped))
+    storage.before_deletes = partial(_before_deletes, weakref.ref(stopped))
 
 
-def _before_cuts(reference: weakref.ref[_StoppedDirectory], cuts: Sequence[Cut]) -> None:
+def _before_deletes(reference: weakref.ref[_StoppedDirectory], ranges: Sequence[KeyRange]) -> None:
     stopped = reference()
-    of_blocks = [(table, first, after) for table, first, after in cuts if table in (records.BLOCKS, records.DELTAS)]
+    of_blocks = [(table, first, after) for table, first, after in ranges if table in (records.BLOCKS, records.DELTAS)]
     if stopped is not None and of_blocks:
         stopped.save(of_blocks)
 

@@ -55,7 +55,7 @@ from mesh.state.replica.repair import salvage
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.writing.writer import closed
 from mesh.state.store import Store
-from mesh.transport.base import Cut, Put, StorageFault
+from mesh.transport.base import KeyRange, Put, StorageFault
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
 
@@ -201,7 +201,7 @@ class Spaces:
             self._directory_replica()
         for name in stored:
             if self.is_dropped(name):
-                self.journal.append([], records.cut_all(name), saved=nothing)
+                self.journal.append([], records.stream_ranges(name), saved=nothing)
                 self._preloaded[name].indexes.remove()
             else:
                 self._replica(name)
@@ -279,9 +279,9 @@ class Spaces:
                 if origin.node in visitors and log.saved.seq and self.holders.may_report(origin.node, replica.name):
                     self._services.reach(origin.node, self._reports.of([log]))
 
-    def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    def keep(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         """Store records of another component with the next commit. A failed commit is retried."""
-        self.journal.append(puts, cuts, saved=nothing)
+        self.journal.append(puts, deletes, saved=nothing)
 
     async def flush(self) -> None:
         """Wait until all writes to all spaces are on disk. Raises ``StorageFault``."""

@@ -75,22 +75,22 @@ class Store:
         values = {self._key(key): encode_record(value) for key, value in changes.items()}
         puts = [(records.STORE, key, value) for key, value in values.items()]
         deleted = [delete] if isinstance(delete, str) else delete
-        cuts = [(records.STORE, key, key + b"\0") for key in map(self._key, deleted)]
-        size = sum(len(key) + len(value) for _, key, value in puts) + sum(len(key) for _, key, _ in cuts)
+        deletes = [(records.STORE, key, key + b"\0") for key in map(self._key, deleted)]
+        size = sum(len(key) + len(value) for _, key, value in puts) + sum(len(key) for _, key, _ in deletes)
         if size > UPDATE_BYTES_MAX:
             raise ValueRefused(f"a commit of a store may have at most {UPDATE_BYTES_MAX} bytes, this one has {size}")
         try:
             while not self._journal.has_capacity:
                 await self._journal.write([])
                 self._check()
-            await self._journal.write(puts, cuts)
+            await self._journal.write(puts, deletes)
         except VolumeFull:
-            if not cuts:
+            if not deletes:
                 raise
             # Bypass the journal, which waits for the space that this may free. That overtakes no earlier update,
             # because all of them have failed.
             self._check()
-            await offloaded(self._env, partial(self._storage.commit, puts, cuts), Thread.DISK)
+            await offloaded(self._env, partial(self._storage.commit, puts, deletes), Thread.DISK)
 
     async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any:
         """Return the value of ``key``, or ``default`` if there is none.

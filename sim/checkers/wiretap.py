@@ -48,7 +48,7 @@ class Wiretap:
 
         self._patches.enter_context(patch.object(owner, name, tapped))
 
-    def _on_commit(self, storage: SimStorage, puts: Any, cuts: Any = ()) -> None:
+    def _on_commit(self, storage: SimStorage, puts: Any, deletes: Any = ()) -> None:
         name = next(node.name for node in self._world.nodes if node.machine.disk is storage._disk)
         for _, key, value in puts:
             self.search(name, key + value)

@@ -21,7 +21,7 @@ import msgspec
 from mesh.state.base.records import STORE
 from mesh.state.disk.room import SMALL_BYTES, growth_max
 from mesh.state.disk.volume import DiskSpace, VolumeFull
-from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
+from mesh.transport.base import KeyRange, Put, StorageFault, StorageInUse
 from sim.base.trace import mark
 
 TINY_BYTES = 256
@@ -113,7 +113,7 @@ class Disk:
         used = self.size()
         return DiskSpace(self.capacity, max(0, self.capacity - self.foreign_bytes - used), used)
 
-    def _check_space(self, storage: SimStorage, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
+    def _check_space(self, storage: SimStorage, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
         """Raise ``VolumeFull`` for a commit that a real node would refuse (``space_budget.py``)."""
         space = self.space()
         if space is None:
@@ -121,11 +121,11 @@ class Disk:
         size = sum([len(key) + len(value) for _, key, value in puts])
         if space.free - 2 * size >= (space.headroom // 2 if size <= SMALL_BYTES else space.headroom):
             return
-        replaced = {(name, key) for name, first, after in cuts for key in storage.table(name).between(first, after)}
+        replaced = {(name, key) for name, first, after in deletes for key in storage.table(name).between(first, after)}
         replaced.update([(name, key) for name, key, _ in puts if key in storage.table(name).records])
         growth = size - sum([len(key) + len(storage.get(name, key) or b"") for name, key in replaced])
         is_tiny = size <= TINY_BYTES  # a real database has space for such records in its pages
-        if not is_tiny and not (cuts and growth <= growth_max(size) and size <= space.free + space.reserve):
+        if not is_tiny and not (deletes and growth <= growth_max(size) and size <= space.free + space.reserve):
             raise VolumeFull("the disk is full; nothing was written")
 
     def open(self, directory: str | None) -> SimStorage:
@@ -143,8 +143,8 @@ class Disk:
         if self._open.get(storage.directory) is storage:
             del self._open[storage.directory]
 
-    def commit(self, storage: SimStorage, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
-        """Remove the ranges ``cuts`` and write ``puts``, atomically. They are then durable, unless the disk lies."""
+    def commit(self, storage: SimStorage, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
+        """Remove the ranges ``deletes`` and write ``puts``, atomically. They are then durable, unless the disk lies."""
         torn_index = -1  # the index of the record that is torn
         if self.fate is None:
             if (refused := self.refusal()) is not None:
@@ -153,12 +153,12 @@ class Disk:
             return
         elif self.fate is Fate.TORN:
             torn_index = self._rng.randrange(len(puts)) if puts else -1
-            if _is_rolled_back(storage, puts, cuts):
+            if _is_rolled_back(storage, puts, deletes):
                 return
-        self._check_space(storage, puts, cuts)
+        self._check_space(storage, puts, deletes)
         undo: Undo = []
         is_lie = self.lying and self.fate is None
-        for name, first, after in cuts:
+        for name, first, after in deletes:
             table = storage.table(name)
             for key in table.between(first, after):
                 undo.append((name, key, table.records[key], True))
@@ -179,7 +179,7 @@ class Disk:
             self._unsynced.append((storage.directory, undo))
         elif self.fate is None:
             self._unsynced.clear()
-        self._trace(f"{storage.directory} commit {len(puts)} {mark(_encode((cuts, puts)))}")
+        self._trace(f"{storage.directory} commit {len(puts)} {mark(_encode((deletes, puts)))}")
 
     def power_cut(self) -> None:
         """Undo the batches that a lying disk has only cached, newest first, and close all storages."""
@@ -272,10 +272,10 @@ class SimStorage:
             found = self.tables[name] = Table()
         return found
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         if self._closed:
             raise StorageFault("the storage is closed")
-        self._disk.commit(self, puts, cuts)
+        self._disk.commit(self, puts, deletes)
 
     def get(self, table: str, key: bytes) -> bytes | None:
         found = self.tables.get(table)
@@ -311,13 +311,13 @@ class SimStorage:
         self._disk.release(self)
 
 
-def _is_rolled_back(storage: SimStorage, puts: Sequence[Put], cuts: Sequence[Cut]) -> bool:
+def _is_rolled_back(storage: SimStorage, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> bool:
     """Whether a torn batch is rolled back as a whole, instead of leaving one damaged record.
 
     A batch that removes or replaces records is rolled back, because a power cut must not destroy what was durable
     before it. So is a write to the app's own store, which promises atomicity. A batch that only adds records may tear,
     since a space has to recover from damaged records anyway.
     """
-    return bool(cuts) or any(
+    return bool(deletes) or any(
         name == STORE or (name in storage.tables and key in storage.tables[name].records) for name, key, _ in puts
     )

@@ -122,10 +122,10 @@ class AuditLog:
         puts += [(MARK + each, b"") for each in self._marks]
         self._marks.clear()
         first = self._trim()
-        cuts = [(ENTRY, key_of(first))] if first > self._written.first else []
+        deletes = [(ENTRY, key_of(first))] if first > self._written.first else []
         head = self._written = Head.sign(identity, first, entries[-1].seq, entries[-1].hash)
         self._idle.clear()
-        self._table.write([*puts, (STATE, encode((head, self._size)))], cuts, lambda: self._saved(head))
+        self._table.write([*puts, (STATE, encode((head, self._size)))], deletes, lambda: self._saved(head))
 
     def _trim(self) -> int:
         """The first entry to keep. While the log is being read, it may grow to twice its limit."""

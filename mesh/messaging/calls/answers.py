@@ -22,10 +22,10 @@ from mesh.transport.base import MILLISECOND, SECOND, Env, Storage, StorageFault,
 from mesh.transport.identity import NodeId
 
 ANSWERS = "answers"
-# Forgotten answers are deleted from disk in batches: when there are CUT_AT of them, or after CUT_AFTER_NS. A restart
-# before that loads them, and forgets them again.
-CUT_AT = 256
-CUT_AFTER_NS = SECOND
+# Forgotten answers are deleted from disk in batches: when there are DELETE_AT of them, or after DELETE_AFTER_NS. A
+# restart before that loads them, and forgets them again.
+DELETE_AT = 256
+DELETE_AFTER_NS = SECOND
 
 Done = Callable[[StorageFault | None], None]
 
@@ -103,17 +103,17 @@ class AnswerStore:
         if self._storage is None or not forgotten or self._is_closed:
             return  # the next start forgets again what is left on disk
         self._forgotten += forgotten
-        if len(self._forgotten) >= CUT_AT:
+        if len(self._forgotten) >= DELETE_AT:
             self._delete()
         elif self._delete_timer is None:
-            self._delete_timer = self._env.call_at(self._env.mono() + CUT_AFTER_NS, self._delete)
+            self._delete_timer = self._env.call_at(self._env.mono() + DELETE_AFTER_NS, self._delete)
 
     def _delete(self) -> None:
         self._cancel_timer()
         forgotten = self._forgotten
         self._forgotten = []
-        cuts = [(ANSWERS, number_bytes(first), number_bytes(last + 1)) for first, last in _runs(sorted(forgotten))]
-        self._journal.append([], cuts, saved=nothing)
+        deletes = [(ANSWERS, number_bytes(first), number_bytes(last + 1)) for first, last in _runs(sorted(forgotten))]
+        self._journal.append([], deletes, saved=nothing)
 
     def close(self) -> None:
         """Schedule no further deletions."""

@@ -10,7 +10,7 @@ from mesh.messaging.durable.message import DEAD, DeadLetter, Letter, decode_body
 from mesh.protocol.facts import Fact, MessageDeadLettered
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing
-from mesh.transport.base import Cut, Storage
+from mesh.transport.base import KeyRange, Storage
 from mesh.transport.identity import NodeId
 
 BATCH_MAX = 256  # dead letters in one commit
@@ -50,29 +50,29 @@ class DeadLetterQueue:
         """Move ``letters`` here from the outbox on disk, and report each of them."""
         for start in range(0, len(letters), BATCH_MAX):
             batch = letters[start : start + BATCH_MAX]
-            cuts: list[Cut] = []
+            deletes: list[KeyRange] = []
             for letter in batch:
                 letter.reason = reason[:1000]
-                cuts += [letter.cut, *self._evict_for(letter)]
+                deletes += [letter.key_range, *self._evict_for(letter)]
                 self.keep(letter)
-            # A commit applies its cuts first, so a letter that this batch has evicted must not be among its puts.
+            # A commit applies its deletes first, so a letter that this batch has evicted must not be among its puts.
             kept = [letter for letter in batch if letter.id in self._letters]
             puts = [(DEAD, number_bytes(letter.position), letter.encode()) for letter in kept]
-            self._journal.append(puts, cuts, saved=nothing)
+            self._journal.append(puts, deletes, saved=nothing)
             self._drop(DropReason.DEAD_LETTER, len(batch))
             for letter in batch:
                 self._emit(MessageDeadLettered(letter.id, NodeId(letter.to), letter.reason))
 
-    def _evict_for(self, letter: Letter) -> list[Cut]:
-        """Drop the oldest dead letters until ``letter`` fits, and return the cuts that delete them from disk."""
+    def _evict_for(self, letter: Letter) -> list[KeyRange]:
+        """Drop the oldest dead letters until ``letter`` fits, and return the ranges that delete them from disk."""
         bytes_max = self._config.outbox_bytes_max - letter.size
-        cuts = []
+        deletes = []
         while len(self._letters) >= self._config.dead_max or (self._letters and self._bytes > bytes_max):
             oldest = self.take(next(iter(self._letters)))
             assert oldest is not None
-            cuts.append(cut_of(oldest))
+            deletes.append(dead_range(oldest))
             self._drop(DropReason.DEAD_LETTER_FORGOTTEN)
-        return cuts
+        return deletes
 
     def keep(self, letter: Letter) -> None:
         """Insert ``letter`` in memory only. This undoes ``take``."""
@@ -80,14 +80,14 @@ class DeadLetterQueue:
         self._bytes += letter.size
 
     def take(self, letter_id: str) -> Letter | None:
-        """Remove a dead letter from memory, and return it. It stays on disk until its ``cut_of`` is committed."""
+        """Remove a dead letter from memory, and return it. It stays on disk until its ``dead_range`` is committed."""
         letter = self._letters.pop(letter_id, None)
         if letter is not None:
             self._bytes -= letter.size
         return letter
 
 
-def cut_of(letter: Letter) -> Cut:
-    """Return the cut that deletes a dead letter from disk."""
+def dead_range(letter: Letter) -> KeyRange:
+    """Return the range that deletes a dead letter from disk."""
     key = number_bytes(letter.position)
     return DEAD, key, key + b"\0"

@@ -35,7 +35,7 @@ from mesh.messaging.durable.message import (
 from mesh.messaging.durable.outbox import WINDOW_LETTERS
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.state.disk.other_records import Commit
-from mesh.transport.base import MILLISECOND, Cut, Env, Storage, StorageFault
+from mesh.transport.base import MILLISECOND, Env, KeyRange, Storage, StorageFault
 from mesh.transport.identity import NodeId
 
 QUEUE_MAX = 4 * WINDOW_LETTERS  # letters of one sender that wait for the handler; a correct sender stays below it
@@ -259,8 +259,8 @@ class Inbox:
             lost=lambda fault: self._on_lost(peer, sender, post, fault),
         )  # fmt: skip
 
-    def _remember_life(self, peer: NodeId, sender: _Sender, life: bytes) -> list[Cut]:
-        """Add ``life`` to the remembered ones, and return the cuts that delete the rows which it displaces."""
+    def _remember_life(self, peer: NodeId, sender: _Sender, life: bytes) -> list[KeyRange]:
+        """Add ``life`` to the remembered ones, and return the ranges that delete the rows which it displaces."""
         if (peer, life) in self._rows:
             return []
         evicted: list[tuple[NodeId, bytes]] = []
@@ -269,15 +269,15 @@ class Inbox:
             evicted = rows[: max(0, len(rows) - LIVES_MAX + 1)]
         if not evicted and len(self._rows) >= ROWS_MAX:
             evicted.append(next(iter(self._rows)))
-        cuts = []
+        deletes = []
         for node, old_life in evicted:
             del self._rows[node, old_life]
             state = self._senders[node]
             for numbers in (state.saved, state.handled, state.taken):
                 numbers.pop(old_life, None)
-            cuts.append((INBOX, inbox_key(node, old_life, 0), inbox_key(node, old_life, 1) + b"\0"))
+            deletes.append((INBOX, inbox_key(node, old_life, 0), inbox_key(node, old_life, 1) + b"\0"))
         self._rows[peer, life] = None
-        return cuts
+        return deletes
 
     def _on_saved(self, peer: NodeId, sender: _Sender, life: bytes, number: int) -> None:
         sender.saved[life] = number

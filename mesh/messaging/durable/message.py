@@ -10,7 +10,6 @@ The inbox writes its two rows alternately, so that a torn write leaves the previ
 A *life* is 8 random bytes that the sender draws at each start, and numbers rise within a life. So (sender, life,
 number) never identifies two letters, even if the sender is restored from an old backup.
 
-A *cut* is a range of keys that a commit deletes from a table.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from crdt.compat import Renamed
-from mesh.transport.base import Cut
+from mesh.transport.base import KeyRange
 from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import KEY_BYTES, NodeId
@@ -66,8 +65,8 @@ class Letter(msgspec.Struct, array_like=True):
         return self.to + number_bytes(self.position)
 
     @property
-    def cut(self) -> Cut:
-        """The cut that deletes it from the outbox on disk."""
+    def key_range(self) -> KeyRange:
+        """The range that deletes it from the outbox on disk."""
         return OUTBOX, self.key, self.key + b"\0"
 
     def encode(self) -> bytes:

@@ -31,7 +31,7 @@ from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import BUSY, NO_HANDLER
 from mesh.messaging.content.shares import Shares
-from mesh.messaging.durable.dead_letters import DeadLetterQueue, cut_of
+from mesh.messaging.durable.dead_letters import DeadLetterQueue, dead_range
 from mesh.messaging.durable.message import (
     LIFE_BYTES,
     OUTBOX,
@@ -46,14 +46,14 @@ from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.backoff import FULL_JITTER, pause_after
-from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Storage, StorageFault, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.tasks import unobserved_context
 from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_LETTERS = 256  # in flight to one receiver, whose queue holds four times as many
 WINDOW_BYTES = 1 << 20  # of their bodies
-CUT_AFTER_NS = 20 * MILLISECOND  # acknowledged letters are deleted in batches; a crash before that only repeats them
+DELETE_AFTER_NS = 20 * MILLISECOND  # acknowledged letters are deleted in batches; a crash before that only repeats them
 RESEND_S = 3.0  # between repeats of a relayed letter that has no receipt (guess)
 SWEEP_S = 1.0  # between searches for expired letters
 
@@ -70,7 +70,7 @@ class GoneReason(Protocol):
 class Mailbox:
     """The unacknowledged letters to one receiver."""
 
-    __slots__ = ("bytes_sent", "cut", "letters", "not_before", "refusals", "run", "runs", "sent", "timer")
+    __slots__ = ("bytes_sent", "delete_below", "letters", "not_before", "refusals", "run", "runs", "sent", "timer")
 
     def __init__(self, runs: Iterator[int]) -> None:
         self.letters: deque[Letter] = deque()  # the oldest first
@@ -82,7 +82,7 @@ class Mailbox:
         self.refusals = 0  # consecutive ones, for the back-off
         self.not_before = 0  # when the back-off ends
         self.timer: Timer | None = None  # for ``not_before``
-        self.cut = 0  # the letters below this position wait to be deleted from disk
+        self.delete_below = 0  # the letters below this position wait to be deleted from disk
 
     def restart(self) -> None:
         """Start a new run from the first letter."""
@@ -120,7 +120,7 @@ class Outbox:
         self._boxes: dict[NodeId, Mailbox] = {}
         self._runs = count()
         self._linked: dict[NodeId, None] = {}
-        self._cut_timer: Timer | None = None
+        self._delete_timer: Timer | None = None
         self._sweep_timer: Timer | None = None
         self._resend_timer: Timer | None = None
         self._is_closed = False
@@ -178,8 +178,8 @@ class Outbox:
                 return letter.variables if isinstance(letter, LocalLetter) else None
         return None
 
-    async def _store(self, letter: Letter, cuts: list[Cut]) -> str:
-        """Append a new letter in one commit with ``cuts``, and wait for that commit."""
+    async def _store(self, letter: Letter, deletes: list[KeyRange]) -> str:
+        """Append a new letter in one commit with ``deletes``, and wait for that commit."""
         to = NodeId(letter.to)
         if reason := self._why_gone(to):
             raise MemberGone(letter.name or to.short, reason)
@@ -196,12 +196,12 @@ class Outbox:
             if not stored.done():
                 stored.set_exception(StorageFailed(f"the message was not stored: {fault}"))
 
-        self._append([letter], cuts, saved, lost)
+        self._append([letter], deletes, saved, lost)
         await stored
         return letter.id
 
     def _append(
-        self, letters: list[Letter], cuts: list[Cut], saved: Callable[[], None] = nothing,
+        self, letters: list[Letter], deletes: list[KeyRange], saved: Callable[[], None] = nothing,
         lost: Callable[[StorageFault], None] | None = None,
     ) -> None:  # fmt: skip
         """Number ``letters``, commit them, and send them once they are on disk."""
@@ -225,7 +225,7 @@ class Outbox:
                 self.look()  # a receiver has left during the commit
 
         puts = [(OUTBOX, letter.key, letter.encode()) for letter in letters]
-        self._journal.append(puts, cuts, saved=enqueue, lost=lost)
+        self._journal.append(puts, deletes, saved=enqueue, lost=lost)
 
     def pending(self, to: NodeId | None) -> list[PendingLetter]:
         """Return the letters that wait for ``to``, or for all receivers with None. Each one's oldest comes first."""
@@ -278,7 +278,7 @@ class Outbox:
             name = dead.name
         again = Letter(bytes(to), b"", 0, 0, dead.body, self._env.now() // MILLISECOND, about=dead.about, name=name)
         try:
-            return await self._store(again, [cut_of(dead)])
+            return await self._store(again, [dead_range(dead)])
         except (MemberGone, OutboxFull, StorageFailed):
             self.dead.keep(dead)
             raise
@@ -307,7 +307,7 @@ class Outbox:
         if moved:
             copies = [msgspec.structs.replace(letter, to=successors[letter.name], tries=0) for letter in moved]
             # One commit adds the copies and deletes the originals, so a crash neither loses nor doubles a letter.
-            self._append(copies, [letter.cut for letter in moved])
+            self._append(copies, [letter.key_range for letter in moved])
         self.dead.add([letter for letter in taken if letter.name not in successors], reason)
 
     def _successor(self, gone: NodeId, name: str) -> NodeId | None:
@@ -436,23 +436,23 @@ class Outbox:
         if box.sent:
             box.sent -= 1
             box.bytes_sent -= len(letter.body)
-        box.cut = letter.position + 1
-        if self._cut_timer is None and not self._is_closed:
-            self._cut_timer = self._env.call_at(self._env.mono() + CUT_AFTER_NS, self._cut)
+        box.delete_below = letter.position + 1
+        if self._delete_timer is None and not self._is_closed:
+            self._delete_timer = self._env.call_at(self._env.mono() + DELETE_AFTER_NS, self._delete_acknowledged)
 
-    def _cut(self) -> None:
-        self._cut_timer = None
-        cuts = []
+    def _delete_acknowledged(self) -> None:
+        self._delete_timer = None
+        deletes = []
         for peer, box in list(self._boxes.items()):
-            if box.cut:
-                cuts.append((OUTBOX, peer + number_bytes(0), peer + number_bytes(box.cut)))
-                box.cut = 0
+            if box.delete_below:
+                deletes.append((OUTBOX, peer + number_bytes(0), peer + number_bytes(box.delete_below)))
+                box.delete_below = 0
             self._drop_if_empty(peer, box)
-        self._journal.append([], cuts, saved=nothing)
+        self._journal.append([], deletes, saved=nothing)
 
     def _drop_if_empty(self, peer: NodeId, box: Mailbox) -> None:
         """Drop ``box`` if it is empty, both in memory and on disk."""
-        if not box.letters and not box.cut:
+        if not box.letters and not box.delete_below:
             if box.timer is not None:
                 box.timer.cancel()
             self._boxes.pop(peer, None)
@@ -498,9 +498,14 @@ class Outbox:
     def close(self) -> None:
         """Stop sending. Unacknowledged letters stay on disk."""
         self._is_closed = True
-        timers = [self._cut_timer, self._sweep_timer, self._resend_timer, *(box.timer for box in self._boxes.values())]
+        timers = [
+            self._delete_timer,
+            self._sweep_timer,
+            self._resend_timer,
+            *(box.timer for box in self._boxes.values()),
+        ]
         for timer in timers:
             if timer is not None:
                 timer.cancel()
-        if self._cut_timer is not None:
-            self._cut()
+        if self._delete_timer is not None:
+            self._delete_acknowledged()

@@ -32,7 +32,7 @@ Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 from __future__ import annotations
 
 from mesh.protocol.effects import Slot
-from mesh.transport.base import Cut, Records
+from mesh.transport.base import KeyRange, Records
 from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
 OWN = "own"
@@ -107,18 +107,18 @@ def after_prefix(prefix: bytes) -> bytes:
     return prefix + b"\xff" * (ORIGIN_BYTES + SEQ_BYTES + 1)
 
 
-def cut_all(stream: str, *, spare: tuple[str, ...] = ()) -> list[Cut]:
+def stream_ranges(stream: str, *, spare: tuple[str, ...] = ()) -> list[KeyRange]:
     """Return the ranges of keys that delete a stream from all tables, except those listed in ``spare``."""
     key = stream_key(stream)
     tables = OWN, FRAMES, BASE, BLOCKS, DELTAS, SPARE, FORKS, APART, UNSENT, COMPACTED, ENDS, *REJECTED
     return [(table, key, after_prefix(key)) for table in tables if table not in spare]
 
 
-def cut_up_to(slot: Slot, seq: int) -> Cut:
+def range_up_to(slot: Slot, seq: int) -> KeyRange:
     """Return the range of keys of the frames of a log that end at or before ``seq``."""
     return FRAMES, frame_key(slot, 0), frame_key(slot, seq + 1)
 
 
-def cut_from(slot: Slot, seq: int) -> Cut:
+def range_from(slot: Slot, seq: int) -> KeyRange:
     """Return the range of keys of the frames of a log that end at or after ``seq``."""
     return FRAMES, frame_key(slot, seq), after_prefix(log_key(slot))

@@ -20,7 +20,7 @@ from msgspec import Struct
 from mesh.base.state_config import StateConfig
 from mesh.state.disk.volume import VolumeFull
 from mesh.transport.backoff import Backoff
-from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Put, Storage, StorageFault, Thread, Timer
 
 # Records are *deferred* if no caller waits for them, such as the frames of peers.
 GROUP_COMMIT_DELAY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second, five share a commit
@@ -43,7 +43,7 @@ class JournalEntry(Struct, eq=False):
     """Records that become durable together, and the callbacks for the outcome."""
 
     puts: list[Put]
-    cuts: Sequence[Cut]
+    deletes: Sequence[KeyRange]
     saved: Callable[[], None]
     lost: Callable[[StorageFault], None] | None  # without it, the entry is retried after a failure
     size: int
@@ -66,18 +66,18 @@ def _as_fault(outcome: BaseException) -> StorageFault:
     return outcome if isinstance(outcome, StorageFault) else StorageFault(f"writing failed unexpectedly: {outcome!r}")
 
 
-def merged(entries: Sequence[JournalEntry]) -> tuple[list[Put], list[Cut]]:
+def merged(entries: Sequence[JournalEntry]) -> tuple[list[Put], list[KeyRange]]:
     """Return one commit with the effect of ``entries`` in order. It omits the records that a later entry deletes."""
     puts: list[Put] = []
-    later: dict[str, list[Cut]] = {}
+    later: dict[str, list[KeyRange]] = {}
     for entry in reversed(entries):
         for table, key, value in reversed(entry.puts):
             if not any(first <= key < after for _, first, after in later.get(table, ())):
                 puts.append((table, key, value))
-        for cut in entry.cuts:
-            table, _, _ = cut
-            later.setdefault(table, []).append(cut)
-    return puts[::-1], [cut for cuts in later.values() for cut in cuts]
+        for key_range in entry.deletes:
+            table, _, _ = key_range
+            later.setdefault(table, []).append(key_range)
+    return puts[::-1], [key_range for deletes in later.values() for key_range in deletes]
 
 
 def _call_all(callbacks: Sequence[Callable[[], object]]) -> None:
@@ -204,13 +204,13 @@ class Journal:
     def append(
         self,
         puts: Sequence[Put],
-        cuts: Sequence[Cut] = (),
+        deletes: Sequence[KeyRange] = (),
         *,
         saved: Callable[[], None],
         lost: Callable[[StorageFault], None] | None = None,
         may_overtake: bool = False,
     ) -> None:
-        """Queue an entry that deletes ``cuts`` and then stores ``puts``. During a fault, ``lost`` is called at once.
+        """Queue an entry that applies ``deletes`` and then stores ``puts``. During a fault, ``lost`` is called at once.
 
         With ``may_overtake``, it is committed and ends ahead of earlier entries that do not fit on a full volume.
         """
@@ -223,7 +223,7 @@ class Journal:
         for _, _, value in puts:
             size += len(value)
         self.backlog += size
-        self._queue.append(JournalEntry([*puts], cuts, saved, lost, size, may_overtake=may_overtake))
+        self._queue.append(JournalEntry([*puts], deletes, saved, lost, size, may_overtake=may_overtake))
         self._open_entry = None
         self.hasten()
 
@@ -252,7 +252,7 @@ class Journal:
         if not (is_waiting or self._batch or self._together) and self.fault is None:
             self._commit_in_time()
 
-    async def write(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    async def write(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         """Wait until these changes, and all earlier ones, are on disk. Raises ``StorageFault`` if they are lost.
 
         Cancelling the call does not cancel the commit.
@@ -269,14 +269,14 @@ class Journal:
             else:
                 written.set_exception(fault)
 
-        self.append(puts, cuts, saved=end, lost=end)
+        self.append(puts, deletes, saved=end, lost=end)
         await written
 
     @contextmanager
     def together(self) -> Iterator[None]:
         """Commit all that is appended in this block atomically.
 
-        Only its first entry may have cuts, and the block must not await.
+        Only its first entry may have deletes, and the block must not await.
         """
         before = len(self._queue)
         self._together = True
@@ -320,21 +320,21 @@ class Journal:
         bytes_left = self._config.commit_bytes_max
         must_take = True  # the first entry is taken whatever its size
         puts: list[Put] = []
-        cuts: list[Cut] = []
+        deletes: list[KeyRange] = []
         while queue:
             entry = queue[0]
             bytes_left -= entry.size
-            if not must_take and (bytes_left < 0 or entry.cuts):
-                # The entry does not fit, or it has cuts. A commit applies all cuts before any put, so in this commit
-                # they would fail to delete the records of earlier entries.
+            if not must_take and (bytes_left < 0 or entry.deletes):
+                # The entry does not fit, or it has deletes. A commit applies all deletes before any put, so in this
+                # commit they would fail to delete the records of earlier entries.
                 break
             batch.append(queue.popleft())
             puts += entry.puts
-            cuts += entry.cuts
+            deletes += entry.deletes
             must_take = entry.is_joined
         self._is_urgent &= bool(queue)
         storage = self._storage
-        self._env.offload(lambda: storage.commit(puts, cuts), self._on_committed, Thread.DISK)
+        self._env.offload(lambda: storage.commit(puts, deletes), self._on_committed, Thread.DISK)
 
     def _on_committed(self, outcome: BaseException | None) -> None:
         batch = self._batch
@@ -409,14 +409,14 @@ class Journal:
     def _try_in_order(self) -> None:
         """Probe the disk.
 
-        On a full volume, an entry may need the space that the cuts of a later entry free. So before the probe, all
-        entries up to the last one with cuts are tried as one commit.
+        On a full volume, an entry may need the space that the deletes of a later entry free. So before the probe, all
+        entries up to the last one with deletes are tried as one commit.
 
         Suspect entries are tried first too. The probe could succeed without them, and admit writes that are then lost.
         """
         is_full = isinstance(self.fault, VolumeFull)
         entries = list(self._queue)
-        while entries and not (entries[-1].is_suspect or (is_full and entries[-1].cuts)):
+        while entries and not (entries[-1].is_suspect or (is_full and entries[-1].deletes)):
             entries.pop()
         if not entries:
             self._probe()
@@ -429,7 +429,7 @@ class Journal:
             if outcome is None:
                 for entry in entries:  # they stay in the queue, so that they end in order
                     entry.puts = []
-                    entry.cuts = ()
+                    entry.deletes = ()
                     entry.is_suspect = False
             if outcome is not None and any(entry.is_suspect for entry in entries):
                 self._on_probed(outcome)

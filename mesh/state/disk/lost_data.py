@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 from msgspec import Struct, msgpack
 
-from mesh.transport.base import Cut, Put, Records
+from mesh.transport.base import KeyRange, Put, Records
 
 LOSSES = "losses"
 HOLES = "holes"
@@ -54,15 +54,15 @@ def record_of(place: Place, loss: Loss) -> Put:
     return LOSSES, _key_of(place), msgpack.encode(loss)
 
 
-def changes(before: Mapping[Place, Loss], after: Mapping[Place, Loss]) -> tuple[list[Put], list[Cut]]:
+def changes(before: Mapping[Place, Loss], after: Mapping[Place, Loss]) -> tuple[list[Put], list[KeyRange]]:
     """Return the commit that turns the stored list ``before`` into ``after``."""
     puts = [record_of(place, loss) for place, loss in after.items() if before.get(place) != loss]
-    cuts = [(LOSSES, _key_of(place), _key_of(place) + b"\0") for place in before if place not in after]
+    deletes = [(LOSSES, _key_of(place), _key_of(place) + b"\0") for place in before if place not in after]
     for (table, key), loss in after.items():
         if loss.keeps_blocks and not before.get((table, key), Loss()).keeps_blocks:
             # The list of spare blocks may be older than the lost base, and name blocks of it.
             puts.append((SPARE, key, b""))
-    return puts, cuts
+    return puts, deletes
 
 
 def is_one_record(place: Place, loss: Loss) -> bool:

@@ -6,7 +6,7 @@ import bisect
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from mesh.transport.base import Cut, Put, Storage
+from mesh.transport.base import KeyRange, Put, Storage
 
 
 class MemoryStorage:
@@ -19,9 +19,9 @@ class MemoryStorage:
         self._values: dict[str, dict[bytes, bytes]] = {}
         self._version = 0  # a sequence lock: it is odd while a commit runs, which may be on another thread
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         self._version += 1
-        for table, first, after in cuts:
+        for table, first, after in deletes:
             keys = self._keys.get(table, [])
             values = self._values.get(table, {})
             low = bisect.bisect_left(keys, first)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from mesh.state.disk.journal import Journal, nothing
-from mesh.transport.base import Cut, Env, Put, StorageFault, Timer
+from mesh.transport.base import Env, KeyRange, Put, StorageFault, Timer
 
 ENTRIES_MAX = 128  # with this many waiting entries, the commit begins at once
 
@@ -21,7 +21,7 @@ class Commit(Protocol):
     def __call__(
         self,
         puts: Sequence[Put],
-        cuts: Sequence[Cut],
+        deletes: Sequence[KeyRange],
         *,
         saved: Callable[[], None],
         lost: Callable[[StorageFault], None],
@@ -32,7 +32,7 @@ class _WaitingRecords(NamedTuple):
     """Records that wait for the next commit, and the callbacks for its outcome."""
 
     puts: Sequence[Put]
-    cuts: Sequence[Cut]
+    deletes: Sequence[KeyRange]
     saved: Callable[[], None]
     lost: Callable[[StorageFault], None]
 
@@ -50,17 +50,17 @@ class Batch:
     def add(
         self,
         puts: Sequence[Put],
-        cuts: Sequence[Cut],
+        deletes: Sequence[KeyRange],
         *,
         saved: Callable[[], None],
         lost: Callable[[StorageFault], None],
     ) -> None:
         """Commit ``puts`` atomically with the pending writes of all spaces, and call ``saved`` or ``lost``.
 
-        The commit begins in the next turn of the event loop, or sooner if a frame is signed. ``cuts`` are committed
+        The commit begins in the next turn of the event loop, or sooner if a frame is signed. ``deletes`` are committed
         separately, before it.
         """
-        self._waiting.append(_WaitingRecords(puts, cuts, saved, lost))
+        self._waiting.append(_WaitingRecords(puts, deletes, saved, lost))
         if len(self._waiting) >= ENTRIES_MAX:
             self.commit()
         elif self._timer is None:
@@ -78,8 +78,8 @@ class Batch:
             self._timer = None
         if not entries:
             return
-        if cuts := [cut for entry in entries for cut in entry.cuts]:
-            self._journal.append([], cuts, saved=nothing)
+        if deletes := [key_range for entry in entries for key_range in entry.deletes]:
+            self._journal.append([], deletes, saved=nothing)
 
         def saved() -> None:
             for entry in entries:

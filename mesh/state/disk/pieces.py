@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from mesh.base.messages import CHUNK_BYTES_MAX
-from mesh.transport.base import Cut, Put, Records
+from mesh.transport.base import KeyRange, Put, Records
 from mesh.transport.spool import Bytes, Spool, Spools
 
 PIECE_BYTES = CHUNK_BYTES_MAX  # so that each piece of a snapshot is sent as one message
@@ -51,7 +51,7 @@ def load(disk: Records, table: str, key: bytes, spool: Spools = Spool) -> Bytes 
     return None if missing else whole.finish()
 
 
-def named(table: str, key: bytes, head: bytes) -> list[Cut]:
+def named(table: str, key: bytes, head: bytes) -> list[KeyRange]:
     """Return the range of keys of the pieces that ``head`` names. The list is empty if ``head`` is the value itself."""
     if not head.startswith(HEAD):
         return []
@@ -59,18 +59,18 @@ def named(table: str, key: bytes, head: bytes) -> list[Cut]:
     return [(table, name, name + _END)]
 
 
-def strays(disk: Records, table: str, key: bytes, current: list[Cut]) -> list[Cut]:
+def strays(disk: Records, table: str, key: bytes, current: list[KeyRange]) -> list[KeyRange]:
     """Return the ranges of the pieces of ``key`` other than ``current``, which a crash has left behind."""
-    found: list[Cut] = []
+    found: list[KeyRange] = []
     first = key + b"\0"
     after = key + _END
     while (record := next(iter(disk.scan(table, first, after)), None)) is not None:
         piece_key, _ = record
         name = piece_key[: len(key) + NAME_BYTES]
         first = name + _END
-        cut = (table, name, first)
-        if cut not in current:
-            found.append(cut)
+        key_range = (table, name, first)
+        if key_range not in current:
+            found.append(key_range)
     return found
 
 

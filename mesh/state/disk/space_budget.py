@@ -64,15 +64,15 @@ class SpaceBudget:
         used, unused = _pages_bytes(connection)
         return DiskSpace(total, free + unused, used) if total else None
 
-    def take_unchecked(self, size: int, *, has_cuts: bool) -> bool:
+    def take_unchecked(self, size: int, *, has_deletes: bool) -> bool:
         """Count a commit that surely fits, as most do. If this returns False, it needs ``committing``."""
         left = self._unmeasured - _needed(size)
-        if left < 0 or (has_cuts and self._unused_max is not None):
+        if left < 0 or (has_deletes and self._unused_max is not None):
             return False
         self._unmeasured = left
         return True
 
-    def after_cuts(self, writer: sqlite3.Connection) -> None:
+    def after_deletes(self, writer: sqlite3.Connection) -> None:
         """On a volume with ample space, return the unused pages once they are most of the file."""
         if self._unused_max is not None:
             return
@@ -88,7 +88,7 @@ class SpaceBudget:
             raise self._full() from error
 
     @contextmanager
-    def committing(self, writer: sqlite3.Connection, size: int, *, has_cuts: bool) -> Iterator[Callable[[], None]]:
+    def committing(self, writer: sqlite3.Connection, size: int, *, has_deletes: bool) -> Iterator[Callable[[], None]]:
         """Enclose a transaction that puts ``size`` bytes. Call the yielded function just before the commit.
 
         Raises ``VolumeFull``.
@@ -107,7 +107,7 @@ class SpaceBudget:
             elif is_small and self._start_commits:
                 self._start_commits -= 1
                 uses_reserve = True
-            elif has_cuts:
+            elif has_deletes:
                 # A compaction may add a little before it frees anything. Most of the reserve must remain.
                 lendable = space.free + self._reserve.size() - space.reserve * 3 // 4
                 used_max = space.state + max(0, min(growth_max(size), lendable))
@@ -123,7 +123,7 @@ class SpaceBudget:
 
         with self._reserve.released() if uses_reserve else nullcontext():
             yield check
-            if self._unused_max is not None and (has_cuts or space is not None):
+            if self._unused_max is not None and (has_deletes or space is not None):
                 with suppress(sqlite3.Error):  # the commit is durable, and the next one tries again
                     _shrink(writer, self._unused_max)
 

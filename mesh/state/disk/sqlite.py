@@ -32,7 +32,7 @@ from mesh.state.disk.lost_data import LOSSES, read_losses
 from mesh.state.disk.space_budget import SpaceBudget, pragma
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, KEY, SHRINKABLE, VALUE, checksum, create_table, tables_in
 from mesh.state.disk.volume import CACHE, DiskSpace, UncheckedDamage, VolumeFull
-from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
+from mesh.transport.base import KeyRange, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 from mesh.transport.system import files
 from mesh.transport.system.private_files import create_private, make_private, make_private_folder, protect_sqlite_log
@@ -135,7 +135,9 @@ class SqliteStorage:
         self._getting = threading.Lock()  # ``get`` may be called on any thread
         self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()
-        self.before_cuts: Callable[[Sequence[Cut]], None] = lambda cuts: None  # called on the thread that commits
+        self.before_deletes: Callable[[Sequence[KeyRange]], None] = lambda deletes: (
+            None
+        )  # called on the thread that commits
         self._damaged: dict[tuple[str, bytes], None] = {}  # tables and keys, as an ordered set
         try:
             make_private_folder(Path(directory))
@@ -297,23 +299,23 @@ class SqliteStorage:
                 "restart the node to use the current files"
             )
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        """Delete ``cuts`` and store ``puts`` atomically. On a full volume the blob cache is emptied and not written."""
-        self.before_cuts(cuts)
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
+        """Apply ``deletes`` and store ``puts`` atomically. On a full volume the blob cache is emptied and not written."""
+        self.before_deletes(deletes)
         with GATE:
-            self._commit_or_evict(puts, cuts)
+            self._commit_or_evict(puts, deletes)
 
-    def _commit_or_evict(self, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
+    def _commit_or_evict(self, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
         try:
-            self._commit(puts, cuts)
+            self._commit(puts, deletes)
         except VolumeFull:
             needed = [put for put in puts if not _is_cached(put)]
             if self._has_cache():
                 self._commit([], [CACHE])
             elif len(needed) == len(puts):
                 raise
-            if needed or cuts:
-                self._commit(needed, cuts)
+            if needed or deletes:
+                self._commit(needed, deletes)
 
     def _has_cache(self) -> bool:
         table, first, after = CACHE
@@ -325,32 +327,32 @@ class SqliteStorage:
         except sqlite3.Error as refused:
             raise self.fault("read", refused) from refused
 
-    def _commit(self, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
+    def _commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
         size = sum([len(key) + len(value) for _, key, value in puts])
         try:
-            if self._budget.take_unchecked(size, has_cuts=bool(cuts)):
-                self._write(puts, cuts, None)
+            if self._budget.take_unchecked(size, has_deletes=bool(deletes)):
+                self._write(puts, deletes, None)
             else:
-                with self._budget.committing(self._writer, size, has_cuts=bool(cuts)) as check_space:
-                    self._write(puts, cuts, check_space)
+                with self._budget.committing(self._writer, size, has_deletes=bool(deletes)) as check_space:
+                    self._write(puts, deletes, check_space)
         except (sqlite3.Error, OSError) as refused:
             self._budget.on_failure(refused)
             raise self.fault("write", refused) from refused
-        if cuts:
-            self._budget.after_cuts(self._writer)
+        if deletes:
+            self._budget.after_deletes(self._writer)
         if self._damaged:
-            self._forget_damage(puts, cuts)
+            self._forget_damage(puts, deletes)
 
-    def _write(self, puts: Sequence[Put], cuts: Sequence[Cut], check_space: Callable[[], None] | None) -> None:
+    def _write(self, puts: Sequence[Put], deletes: Sequence[KeyRange], check_space: Callable[[], None] | None) -> None:
         writer = self._writer
         put_tables = [table for table, _, _ in puts]
-        cut_tables = [table for table, _, _ in cuts]
-        for table in dict.fromkeys(put_tables + cut_tables):
+        delete_tables = [table for table, _, _ in deletes]
+        for table in dict.fromkeys(put_tables + delete_tables):
             self._create(table)
         writer.execute("BEGIN IMMEDIATE")
         try:
-            for table in dict.fromkeys(cut_tables):
-                self._delete(table, [(first, after) for name, first, after in cuts if name == table])
+            for table in dict.fromkeys(delete_tables):
+                self._delete(table, [(first, after) for name, first, after in deletes if name == table])
             for table in dict.fromkeys(put_tables):
                 self._insert(table, [(key, value) for name, key, value in puts if name == table])
             if check_space is not None:
@@ -365,11 +367,11 @@ class SqliteStorage:
                 writer.execute("ROLLBACK")
             raise
 
-    def _forget_damage(self, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
+    def _forget_damage(self, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
         """A record that was replaced or removed is no longer damaged."""
         for table, key, _ in puts:
             self._damaged.pop((table, key), None)
-        for table, first, after in cuts:
+        for table, first, after in deletes:
             is_one = after == first + b"\0"
             for name, key in [(table, first)] if is_one else tuple(self._damaged):
                 if name == table and key and first <= key < after:  # the empty key stands for a salvaged table

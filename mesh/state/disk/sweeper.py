@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal
-from mesh.transport.base import SECOND, Cut, Env, Storage, StorageFault, Thread
+from mesh.transport.base import SECOND, Env, KeyRange, Storage, StorageFault, Thread
 
 SWEPT_BYTES = 1 << 20  # roughly the most that one commit deletes
 AGAIN_NS = 15 * SECOND  # after a failed commit
@@ -18,52 +18,52 @@ class Sweeper:
         self._env = env
         self._storage = storage
         self._journal = journal
-        self._cuts: list[Cut] = []
+        self._ranges: list[KeyRange] = []
         self._is_sweeping = False
         self.is_stopping = False  # each range then gets only one more commit, so that the stop stays short
 
     @property
     def is_idle(self) -> bool:
-        return not self._cuts
+        return not self._ranges
 
-    def sweep(self, cuts: Sequence[Cut]) -> None:
+    def sweep(self, ranges: Sequence[KeyRange]) -> None:
         """Delete these ranges of keys. They must not be written again, since this bypasses the journal's order."""
-        self._cuts += cuts
-        if self._cuts and not self._is_sweeping:
+        self._ranges += ranges
+        if self._ranges and not self._is_sweeping:
             self._is_sweeping = True
             self._next()
 
     def _next(self) -> None:
-        cuts = tuple(self._cuts)
+        ranges = tuple(self._ranges)
         storage = self._storage
         if self._journal.is_closed:
             return
 
-        def done(left: Sequence[Cut] | BaseException) -> None:
+        def done(left: Sequence[KeyRange] | BaseException) -> None:
             if isinstance(left, StorageFault):
                 self._env.call_at(self._env.mono() + AGAIN_NS, self._next)
                 return
             if isinstance(left, BaseException):
                 self._is_sweeping = False
                 raise left
-            self._cuts[: len(cuts)] = () if self.is_stopping else left
-            if self._cuts:
+            self._ranges[: len(ranges)] = () if self.is_stopping else left
+            if self._ranges:
                 self._next()
             else:
                 self._is_sweeping = False
 
-        self._env.offload(lambda: _remove_some(storage, cuts), done, Thread.DISK)
+        self._env.offload(lambda: _remove_some(storage, ranges), done, Thread.DISK)
 
 
-def _remove_some(storage: Storage, cuts: Sequence[Cut]) -> Sequence[Cut]:
-    """Delete the first records in ``cuts``, and return the ranges that are left."""
+def _remove_some(storage: Storage, ranges: Sequence[KeyRange]) -> Sequence[KeyRange]:
+    """Delete the first records in ``ranges``, and return the ranges that are left."""
     size = 0
     with storage.reader() as disk:
-        for number, (table, first, after) in enumerate(cuts):
+        for number, (table, first, after) in enumerate(ranges):
             for key, value in disk.scan(table, first, after):
                 size += len(value) + ENTRY_OVERHEAD_BYTES
                 if size >= SWEPT_BYTES:
-                    storage.commit([], [*cuts[:number], (table, first, key + b"\0")])
-                    return [(table, key + b"\0", after), *cuts[number + 1 :]]
-    storage.commit([], cuts)
+                    storage.commit([], [*ranges[:number], (table, first, key + b"\0")])
+                    return [(table, key + b"\0", after), *ranges[number + 1 :]]
+    storage.commit([], ranges)
     return ()

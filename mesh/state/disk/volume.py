@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from mesh.transport.base import Cut, StorageFault
+from mesh.transport.base import KeyRange, StorageFault
 
 RESERVE = "state.reserve"
 BLOCK_BYTES = 256 << 10  # the reserve grows in steps of this size, and one is enough to start a small node
@@ -20,7 +20,7 @@ LOW_BYTES_MAX = 5 << 30  # about what the default limits of a node add up to; ``
 
 CACHE_STORE = "mesh.blob-cache"  # the store that a full volume empties, so that other data can be written
 _CACHE_PREFIX = bytes((len(CACHE_STORE),)) + CACHE_STORE.encode()  # see ``mesh/state/base/records.py``
-CACHE: Cut = ("store", _CACHE_PREFIX, _CACHE_PREFIX + b"\xff")
+CACHE: KeyRange = ("store", _CACHE_PREFIX, _CACHE_PREFIX + b"\xff")
 
 
 class VolumeFull(StorageFault):

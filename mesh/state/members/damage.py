@@ -78,10 +78,10 @@ class Damage:
         ended = [key for (_, key), loss in new.items() if loss.keeps_blocks and not loss.is_open]
         for key in ended:
             new[records.BASE, key] = replace(new[records.BASE, key], keeps_blocks=False)
-        puts, cuts = lost_data.changes(self.losses, new)
+        puts, deletes = lost_data.changes(self.losses, new)
         self.losses = new
-        if puts or cuts:
-            self._services.journal.append(puts, cuts, saved=nothing)
+        if puts or deletes:
+            self._services.journal.append(puts, deletes, saved=nothing)
             self.has_changed.set()
         for replica in self.replicas.values():
             if replica.state.key in ended:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 
 from mesh.state.base import records
-from mesh.transport.base import Cut, Put, Records
+from mesh.transport.base import KeyRange, Put, Records
 from mesh.transport.identity import NodeId
 
 FORMER_MAX = 4096  # guess: more than anyone retires by hand
@@ -33,16 +33,16 @@ class FormerDisks:
         """Return the name of ``node``, if it is a former member."""
         return self._names.get(node)
 
-    def update(self, former: Mapping[NodeId, str], current: Collection[NodeId]) -> tuple[list[Put], list[Cut]]:
+    def update(self, former: Mapping[NodeId, str], current: Collection[NodeId]) -> tuple[list[Put], list[KeyRange]]:
         """Add ``former``, and remove those that are ``current`` again or retired. Returns what to commit."""
-        cuts: list[Cut] = []
+        deletes: list[KeyRange] = []
         for node in [*self._names]:
             if node in current or self._is_retired(node):
                 del self._names[node]
-                cuts.append((records.FORMER, bytes(node), bytes(node) + b"\0"))
+                deletes.append((records.FORMER, bytes(node), bytes(node) + b"\0"))
         puts: list[Put] = []
         for node, name in former.items():
             if node not in self._names and not self._is_retired(node) and len(self._names) < FORMER_MAX:
                 self._names[node] = name
                 puts.append((records.FORMER, bytes(node), name.encode()))
-        return puts, cuts
+        return puts, deletes

@@ -26,7 +26,7 @@ from mesh.state.disk.journal import nothing
 from mesh.state.members.former_disks import FormerDisks
 from mesh.state.members.majority import shortfall
 from mesh.state.members.older import OlderMembers
-from mesh.transport.base import SECOND, Cut, Put, Timer
+from mesh.transport.base import SECOND, KeyRange, Put, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
@@ -199,15 +199,15 @@ class Quorum:
             stored = self._stored.pop(node)
             if stored.bits & records.DURABLE:
                 former[node] = stored.name or node.short
-        cuts: list[Cut] = []
+        deletes: list[KeyRange] = []
         if puts or gone:
-            former_puts, cuts = self.former.update(former, current=self._stored)
+            former_puts, deletes = self.former.update(former, current=self._stored)
             puts += former_puts
-            cuts += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
+            deletes += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
         puts += self._older.update([*self._stored, *self.former])
         self._has_older = None
-        if puts or cuts:
-            self._services.journal.append(puts, cuts, saved=nothing)
+        if puts or deletes:
+            self._services.journal.append(puts, deletes, saved=nothing)
 
     def _to_store(self, standing: MemberStanding) -> StoredMember:
         bits = records.DURABLE * standing.durable | MET * standing.met | WAS_PARTED * (standing.state == PARTED)

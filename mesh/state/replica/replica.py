@@ -50,7 +50,7 @@ from mesh.state.replica.model.stored_blocks import BlockDamaged
 from mesh.state.replica.repair import bridge, losses
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writing.writer import LogWriter
-from mesh.transport.base import MILLISECOND, SECOND, Cut, Put, Storage, StorageFault, Thread
+from mesh.transport.base import MILLISECOND, SECOND, KeyRange, Put, Storage, StorageFault, Thread
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
 from mesh.transport.identity import LOG_BYTES, SIGNATURE_BYTES, NodeId, Origin
 from mesh.trust.policy import SHUT_OUT, space_need
@@ -470,10 +470,10 @@ class Replica:
         services = self.services
         writer = self.writer
         match action:
-            case do.Write(puts, cuts):
-                services.journal.append(puts, cuts, saved=nothing)
-            case do.Sweep(cuts):
-                services.sweeper.sweep(cuts)
+            case do.Write(puts, deletes):
+                services.journal.append(puts, deletes, saved=nothing)
+            case do.Sweep(deletes):
+                services.sweeper.sweep(deletes)
             case do.Feed(event):
                 services.feed(event)
             case do.EmitFact(fact):
@@ -530,11 +530,11 @@ class Replica:
             case do.Save(puts):
                 self._save(puts, partial(self._resume, actions))
                 return False
-            case do.SaveWithRetry(puts, cuts, may_overtake):
-                self._keep(puts, cuts, may_overtake, partial(self._resume, actions))
+            case do.SaveWithRetry(puts, deletes, may_overtake):
+                self._keep(puts, deletes, may_overtake, partial(self._resume, actions))
                 return False
-            case do.SaveAhead(puts, cuts):
-                commit = partial(services.storage.commit, puts, cuts)
+            case do.SaveAhead(puts, deletes):
+                commit = partial(services.storage.commit, puts, deletes)
                 services.env.offload(commit, partial(self._on_saved_ahead, actions), Thread.DISK)
                 return False
             case _:
@@ -544,9 +544,11 @@ class Replica:
     def _save(self, puts: Sequence[Put], resume: Callable[..., None]) -> None:
         self.services.journal.append(puts, saved=resume, lost=resume)
 
-    def _keep(self, puts: Sequence[Put], cuts: Sequence[Cut], may_overtake: bool, resume: Callable[..., None]) -> None:
-        self.services.journal.append(puts, cuts, saved=resume, may_overtake=may_overtake)
-        if cuts:  # they may free a full volume
+    def _keep(
+        self, puts: Sequence[Put], deletes: Sequence[KeyRange], may_overtake: bool, resume: Callable[..., None]
+    ) -> None:
+        self.services.journal.append(puts, deletes, saved=resume, may_overtake=may_overtake)
+        if deletes:  # they may free a full volume
             self.services.journal.retry_soon()
 
     def _on_saved_ahead(self, actions: Actions, outcome: object) -> None:
@@ -695,11 +697,11 @@ class Replica:
             if state.has_floors:
                 self.perform(bridge.on_damage(self.state))
             return Whole(Snapshot(self.name, {}, b"").seal(state.host.identity, state.host.mesh))
-        cuts = named(records.BASE, state.key, head)
-        if not cuts:
+        ranges = named(records.BASE, state.key, head)
+        if not ranges:
             return Whole(head)
-        ((table, name, _),) = cuts
-        state.base.lent.update(cuts)
+        ((table, name, _),) = ranges
+        state.base.lent.update(ranges)
 
         def read(number: int) -> bytes | None:
             part = state.disk.get(table, name + number.to_bytes(4, "big"))
@@ -707,7 +709,7 @@ class Replica:
                 self.perform(bridge.on_damage(self.state))
             return part
 
-        return Whole(head, read, lambda: self.perform(base.end_piece_loan(state, cuts)))
+        return Whole(head, read, lambda: self.perform(base.end_piece_loan(state, ranges)))
 
     def servable(self, log: Log) -> int:
         """Return how far ``log`` may be sent to peers. Own writes are sent only after they are on disk."""
@@ -743,8 +745,8 @@ class Replica:
             self.perform(bridge.on_damage(self.state))
 
     def _on_send(self, log: Log) -> None:
-        if log.unchecked and (cuts := log.unchecked.on_send()):
-            self.services.journal.append([], cuts, saved=nothing)
+        if log.unchecked and (deletes := log.unchecked.on_send()):
+            self.services.journal.append([], deletes, saved=nothing)
 
     # -- ending ------------------------------------------------------------------------------------------------------
 
@@ -774,4 +776,4 @@ class Replica:
         vars(self.doc).update(vars(self.load_document(Snapshot(self.name, {}, b""))))
         self.doc.guard = guard
         spare = records.REJECTED if isinstance(over, Closed) else ()
-        self.services.journal.append([], records.cut_all(self.name, spare=spare), saved=on_saved)
+        self.services.journal.append([], records.stream_ranges(self.name, spare=spare), saved=on_saved)

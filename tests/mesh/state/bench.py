@@ -25,7 +25,7 @@ from mesh.state.replica.model.fork_proof import hear
 from mesh.state.replica.model.state import SpaceState
 from mesh.state.space import Space
 from mesh.state.spaces import Spaces
-from mesh.transport.base import Cut, Put, Storage, StorageFault
+from mesh.transport.base import KeyRange, Put, Storage, StorageFault
 from mesh.transport.frame import seal
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 from tests import inside
@@ -47,11 +47,11 @@ class Disk(MemoryStorage):
         self.unreadable = False
         self.gate: Callable[[int], None] = lambda commits: None  # may raise, to cut the power before a commit
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         if self.full:
             raise StorageFault("no space left on device")
         self.gate(self.commits)
-        super().commit(puts, cuts)
+        super().commit(puts, deletes)
         self.commits += 1
 
     def get(self, table: str, key: bytes) -> bytes | None:

@@ -15,7 +15,7 @@ from mesh.base.state_config import StateConfig
 from mesh.state.base import records
 from mesh.state.disk.journal import DEFERRED_BYTES_MAX, GIVE_WAY_NS_MAX, LONG_TURN_NS, YIELD_NS, Journal
 from mesh.state.disk.memory import MemoryStorage
-from mesh.transport.base import SECOND, Cut, Put, StorageFault
+from mesh.transport.base import SECOND, KeyRange, Put, StorageFault
 from tests.fake_env import FakeEnv
 from tests.mesh.state.bench import Peer, pair, slot_of
 
@@ -32,14 +32,14 @@ class Disk(MemoryStorage):
         self.never = b""  # a key that no commit takes
         self.commits: list[list[bytes]] = []
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         if self.full:
             raise StorageFault("no space left on device")
         if self.bug is not None:
             raise self.bug
         if self.never in [key for _, key, _ in puts]:
             raise ValueError(self.never.decode())
-        super().commit(puts, cuts)
+        super().commit(puts, deletes)
         self.commits.append([key for _, key, _ in puts])
 
 
@@ -54,9 +54,9 @@ class Bench:
         """What a peer wrote, and nobody asked for yet."""
         self.journal.add(("frames", key, b""), self.saved.extend, key)
 
-    def put(self, key: bytes, keep: bool = False, cuts: Sequence[Cut] = (), value: bytes = b"") -> None:
+    def put(self, key: bytes, keep: bool = False, deletes: Sequence[KeyRange] = (), value: bytes = b"") -> None:
         self.journal.append(
-            [("frames", key, value)], cuts, saved=lambda: self.saved.append(key),
+            [("frames", key, value)], deletes, saved=lambda: self.saved.append(key),
             lost=None if keep else lambda fault: self.lost.append(key),
         )  # fmt: skip
 
@@ -131,7 +131,7 @@ def test_a_cut_hits_what_was_put_before_it_and_nothing_after() -> None:
     bench = Bench()
     bench.put(b"first")  # under way, so that the others share a commit if they may
     bench.put(b"a")
-    bench.put(b"b", cuts=[("frames", b"a", b"b")])
+    bench.put(b"b", deletes=[("frames", b"a", b"b")])
     bench.env.run_for(1.0)
     assert bench.disk.get("frames", b"a") is None
     assert bench.disk.get("frames", b"b") == b""
@@ -214,10 +214,10 @@ def test_a_member_reports_no_frame_as_stored_that_unexpected_errors_have_kept_fr
     errors = [MemoryError("just now")] * failures
     real_commit = type(b.disk).commit
 
-    def commit(disk, puts, cuts=()) -> None:
+    def commit(disk, puts, deletes=()) -> None:
         if disk is b.disk and errors and any(table == records.FRAMES for table, _, _ in puts):
             raise errors.pop()
-        real_commit(disk, puts, cuts)
+        real_commit(disk, puts, deletes)
 
     with patch.object(type(b.disk), "commit", commit):
         for _ in range(10):

@@ -20,7 +20,7 @@ from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
 from mesh.state.disk.sweeper import Sweeper
 from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.base import Cut, Put
+from mesh.transport.base import KeyRange, Put
 from mesh.transport.identity import SIGNATURE_BYTES, Identity
 from tests import inside
 from tests.fake_env import FakeEnv
@@ -114,10 +114,10 @@ class FullOnceFolded(Disk):
 
     __slots__ = ("left",)
 
-    def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+    def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         self.left -= any(table == records.BASE for table, _, _ in puts)
         self.full = self.full or self.left == 0
-        super().commit(puts, cuts)
+        super().commit(puts, deletes)
 
 
 @pytest.mark.parametrize("record", range(8, 18))
@@ -184,22 +184,22 @@ def test_a_base_in_one_record_as_it_was_before_is_read_and_replaced(monkeypatch:
 @settings(max_examples=30)
 @given(
     keys=st.sets(st.binary(min_size=1, max_size=2), max_size=60),
-    cuts=st.lists(st.tuples(st.just("frames"), st.binary(max_size=2), st.binary(max_size=2)), max_size=4),
+    deletes=st.lists(st.tuples(st.just("frames"), st.binary(max_size=2), st.binary(max_size=2)), max_size=4),
 )
-def test_what_is_swept_is_gone_and_nothing_else_in_small_commits(keys: set[bytes], cuts: list[Cut]) -> None:
+def test_what_is_swept_is_gone_and_nothing_else_in_small_commits(keys: set[bytes], deletes: list[KeyRange]) -> None:
     class Counting(MemoryStorage):
         __slots__ = ()
 
-        def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+        def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
             before = sum(1 for _ in self.scan("frames", b""))
-            super().commit(puts, cuts)
+            super().commit(puts, deletes)
             assert before - sum(1 for _ in self.scan("frames", b"")) <= 6
 
     env, disk = FakeEnv(), Counting()
     disk.commit([("frames", key, b"") for key in keys])
     sweeper = Sweeper(env, disk, Journal(env, disk, StateConfig()))
-    for cut in cuts:
+    for cut in deletes:
         sweeper.sweep([cut])
     env.run_for(1.0)
-    left = {key for key in keys if not any(first <= key < after for _, first, after in cuts)}
+    left = {key for key in keys if not any(first <= key < after for _, first, after in deletes)}
     assert {key for key, _ in disk.scan("frames", b"")} == left

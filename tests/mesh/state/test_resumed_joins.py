@@ -354,10 +354,10 @@ def test_a_join_that_fills_the_volume_returns_the_space_and_is_repeated(monkeypa
         kind = type(branch.inside.storage)
         commit = kind.commit
 
-        def commit_without_blocks(storage, puts, cuts=()):
+        def commit_without_blocks(storage, puts, deletes=()):
             if any(table == records.BLOCKS for table, _, _ in puts):
                 raise VolumeFull("the disk is full")
-            commit(storage, puts, cuts)
+            commit(storage, puts, deletes)
 
         with monkeypatch.context() as full:
             full.setattr(kind, "commit", commit_without_blocks)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from mesh.state.disk.memory import MemoryStorage, open_storage
 from mesh.state.disk.sqlite import FILE, SqliteStorage
-from mesh.transport.base import Cut, Put, Storage, StorageFault, StorageInUse
+from mesh.transport.base import KeyRange, Put, Storage, StorageFault, StorageInUse
 from tests import inside
 
 KEYS = st.binary(min_size=1, max_size=3)
@@ -38,14 +38,14 @@ def rows(storage: Storage, table: str) -> list[tuple[bytes, bytes]]:
 @settings(max_examples=25, deadline=None)
 @given(batches=st.lists(st.tuples(PUTS, CUTS), max_size=5), bound=st.tuples(KEYS, KEYS))
 def test_a_storage_is_a_sorted_dict(
-    make: Callable[[str], Storage], batches: list[tuple[list[Put], list[Cut]]], bound: tuple[bytes, bytes]
+    make: Callable[[str], Storage], batches: list[tuple[list[Put], list[KeyRange]]], bound: tuple[bytes, bytes]
 ) -> None:
     oracle: dict[tuple[str, bytes], bytes] = {}
     with tempfile.TemporaryDirectory() as path:
         storage = make(path)
-        for puts, cuts in batches:
-            storage.commit(puts, cuts)
-            for table, first, after in cuts:
+        for puts, deletes in batches:
+            storage.commit(puts, deletes)
+            for table, first, after in deletes:
                 oracle = {at: v for at, v in oracle.items() if at[0] != table or not first <= at[1] < after}
             oracle.update({(table, key): value for table, key, value in puts})
         low, high = sorted(bound)

@@ -110,7 +110,7 @@ def expired_in_silence() -> Iterator[None]:
     """A letter whose time is up is gone, and nobody is told."""
 
     def forget(self: Any, letters: Any, reason: str) -> None:
-        self._journal.append([], [each.cut for each in letters], saved=lambda: None)
+        self._journal.append([], [each.key_range for each in letters], saved=lambda: None)
 
     with patch.object(DeadLetterQueue, "add", forget):
         yield

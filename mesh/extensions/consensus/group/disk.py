@@ -105,7 +105,7 @@ class Disk:
         """Store ``write`` and ``head``. If the disk fails, it waits for the disk."""
         self._write(head, write, [], saved)
 
-    def _write(self, head: Head, write: Write, cuts: list[tuple[bytes, bytes]], saved: Callable[[], None]) -> None:
+    def _write(self, head: Head, write: Write, deletes: list[tuple[bytes, bytes]], saved: Callable[[], None]) -> None:
         head.state = write.state
         head.serial += 1
         puts = [(_key(b"r", head.serial), msgpack.encode(write.entries))]
@@ -115,8 +115,8 @@ class Disk:
             puts += [(_key(b"s", number), raw[at : at + PART_BYTES]) for number, at in enumerate(starts)]
             head.first = head.serial
             head.parts = len(starts)
-            cuts.append((b"r", b"t"))
-        self.table.write([*puts, (b"h", msgpack.encode(head))], cuts, saved)
+            deletes.append((b"r", b"t"))
+        self.table.write([*puts, (b"h", msgpack.encode(head))], deletes, saved)
 
     def write_head(self, head: Head) -> None:
         """Store a ``problem``."""

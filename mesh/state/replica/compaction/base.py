@@ -50,7 +50,7 @@ from mesh.state.replica.model.log import BOTTOM, UNKNOWN_HASH
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import SpaceState
 from mesh.state.replica.model.stored_blocks import BlockDamaged, StoredBlocks, sources_of
-from mesh.transport.base import SECOND, Cut, Put, StorageFault
+from mesh.transport.base import SECOND, KeyRange, Put, StorageFault
 from mesh.transport.identity import SIGNATURE_BYTES, Origin
 from mesh.transport.spool import Bytes
 
@@ -160,7 +160,7 @@ def tidy(state: SpaceState, unswept: Iterable[Origin]) -> Actions:
     state.base.pieces = pieces.named(records.BASE, state.key, state.disk.get(records.BASE, state.key) or b"")
     strays = pieces.strays(state.disk, records.BASE, state.key, state.base.pieces)
     logs = [state.logs[origin] for origin in unswept]
-    yield Sweep([*strays, *(records.cut_up_to(log.slot, log.floor.seq) for log in logs)])
+    yield Sweep([*strays, *(records.range_up_to(log.slot, log.floor.seq) for log in logs)])
     yield from pruning.forget(state)
     if state.base.blocks.has_damage(state.base.blocks.maps):
         yield from store_salvaged(state)
@@ -245,7 +245,7 @@ def _bytes_below(state: SpaceState, snapshot: Snapshot, enough: int) -> int:
     """Return the size of the frames on disk that ``snapshot`` replaces. It reads them, up to ``enough`` bytes."""
     size = 0
     for origin, floor in heads_in(state, snapshot).items():
-        for key, raw in state.disk.scan(*records.cut_up_to(Slot(state.name, origin), floor.seq)):
+        for key, raw in state.disk.scan(*records.range_up_to(Slot(state.name, origin), floor.seq)):
             size += len(key) + len(raw)
             if size >= enough:
                 return size
@@ -328,7 +328,7 @@ def clear(state: SpaceState) -> Actions:
     """Remove the base and all frames, so that the space is fetched again. The caller rebuilds the document."""
     for log in [log for log in state.logs.values() if log.head.seq]:
         state.truncate(log, BOTTOM)
-        yield Write([], [records.cut_from(log.slot, 1)])
+        yield Write([], [records.range_from(log.slot, 1)])
         yield Feed(Held(log.slot, 0, BOTTOM, None, 0))
     yield Start(replace(state, Snapshot(state.name, {}, b""), is_joined=True))
 
@@ -356,7 +356,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         stub = new.snapshot.stubs.get(origin)
         log.floor = floor
         log.stub = b"" if stub is None else stub.stub()
-        swept.append(records.cut_up_to(log.slot, floor.seq))
+        swept.append(records.range_up_to(log.slot, floor.seq))
     pruned_before = state.pruned
     state.pruned = new.snapshot.pruned
     state.recount_size()
@@ -372,16 +372,16 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     state.compaction.cost = RewriteCost()
     state.compaction.estimated_frames = 0
 
-    cuts: list[Cut] = []
+    deletes: list[KeyRange] = []
     if new.needs_room:
         base.needs_room = True
         base.blocks.on_queued(puts)
-        cuts = [cut for cut in swept if not base.lent[cut]]
+        deletes = [key_range for key_range in swept if not base.lent[key_range]]
         if _may_remove_blocks(state):
-            cuts += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
+            deletes += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
     puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
     try:
-        yield SaveWithRetry(puts, cuts, may_overtake) if is_joined or new.needs_room else Save(puts)
+        yield SaveWithRetry(puts, deletes, may_overtake) if is_joined or new.needs_room else Save(puts)
     except StorageFault:
         yield Sweep(pieces.named(*new.head))
         if base.unsaved is new.raw:  # otherwise a newer base contains this one, and its commit is retried
@@ -399,7 +399,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         base.needs_room = False
         base.blocks.unsaved.clear()
         yield from pruning.forget(state)
-    yield Sweep([cut for cut in swept if not base.lent[cut]])
+    yield Sweep([key_range for key_range in swept if not base.lent[key_range]])
     yield Start(sweep_blocks(state))
 
 
@@ -412,14 +412,14 @@ def sweep_blocks(state: SpaceState) -> Actions:
     base = state.base
     if base.needs_room and not base.is_held and _may_remove_blocks(state):
         # These had a reader when the base was queued. The journal merges their deletion with its commit.
-        cuts = base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
-        if cuts:
-            yield SaveWithRetry([], cuts)
+        deletes = base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
+        if deletes:
+            yield SaveWithRetry([], deletes)
     while base.is_free and _may_remove_blocks(state):
-        cuts = base.blocks.remove_unused(maps_in(state.doc), SWEPT_BLOCKS)
-        if not cuts:
+        deletes = base.blocks.remove_unused(maps_in(state.doc), SWEPT_BLOCKS)
+        if not deletes:
             break
-        yield SaveWithRetry([], cuts, may_overtake=True)
+        yield SaveWithRetry([], deletes, may_overtake=True)
     yield from expand_deltas(state)
 
 
@@ -435,9 +435,9 @@ def expand_deltas(state: SpaceState) -> Actions:
         state.base.hold()
         try:
             expanded = yield RunOnThread(partial(_read_all, stored, commit.expanded))
-            cuts = stored.begin_expansion(commit.expanded, maps_in(state.doc))
-            yield SaveAhead(list(stored.puts(commit.expanded, expanded)), cuts)
-            stored.end_expansion(cuts)
+            deletes = stored.begin_expansion(commit.expanded, maps_in(state.doc))
+            yield SaveAhead(list(stored.puts(commit.expanded, expanded)), deletes)
+            stored.end_expansion(deletes)
         except StorageFault as fault:  # the deltas stay readable, and the next sweep tries again
             state.base.is_held = False
             if isinstance(fault, BlockDamaged):
@@ -464,10 +464,10 @@ def end_loan(state: SpaceState, maps: Maps) -> Actions:
         yield from sweep_blocks(state)
 
 
-def end_piece_loan(state: SpaceState, cuts: list[Cut]) -> Actions:
+def end_piece_loan(state: SpaceState, ranges: list[KeyRange]) -> Actions:
     """Release the pieces that were kept for a transfer, and delete them if another base has replaced them."""
-    state.base.lent.subtract(cuts)
+    state.base.lent.subtract(ranges)
     state.base.lent = +state.base.lent  # removes the entries that have reached zero
     # Until the other base is on disk, a start still needs them.
-    if cuts != state.base.pieces and not state.base.lent[cuts[0]] and state.base.unsaved is None:
-        yield Sweep(cuts)
+    if ranges != state.base.pieces and not state.base.lent[ranges[0]] and state.base.unsaved is None:
+        yield Sweep(ranges)

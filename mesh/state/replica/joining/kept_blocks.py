@@ -35,7 +35,7 @@ def release(state: SpaceState, if_reached: Mapping[str, int] | None = None) -> A
     state.compaction.shrunk_at = 0  # with these blocks, a compaction may now free enough on a full volume
     yield from base.sweep_blocks(state)
     if not blocks.kept:
-        yield Write([], [blocks.kept_cut()])  # last, so that a crash leaves no block that is not listed
+        yield Write([], [blocks.kept_range()])  # last, so that a crash leaves no block that is not listed
 
 
 def _may_need_blocks(state: SpaceState) -> bool:

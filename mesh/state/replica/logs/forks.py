@@ -83,7 +83,7 @@ def prove(state: SpaceState, log: Log, proof: Proof) -> Actions:
     state.forks.starts[log.actor] = seq
     evidence = proof.message
     state.forks.proofs[slot.origin] = evidence
-    yield Write([(records.FORKS, records.log_key(slot), pack(evidence))], [records.cut_from(slot, cut.seq + 1)])
+    yield Write([(records.FORKS, records.log_key(slot), pack(evidence))], [records.range_from(slot, cut.seq + 1)])
     state.early.drop(slot.origin, since=seq)
     if log is state.own:
         yield from own_log.take_back(state, "another signed with this node's key", "its history forked", to=cut)

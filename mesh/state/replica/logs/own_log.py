@@ -29,7 +29,7 @@ def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None
     state.truncate(log, log.saved if to is None else min(log.saved, to))
     yield from renew(state, reason)
     if last >= first:
-        yield Write([], [records.cut_from(log.slot, first)])
+        yield Write([], [records.range_from(log.slot, first)])
     yield Rebuild()
     if last >= first:
         yield EmitFact(StateLost(state.title, first, last, fault))
@@ -84,8 +84,8 @@ def _begin(state: SpaceState) -> Actions:
 
 def mark_checked(state: SpaceState, log: Log) -> Actions:
     """Record that an own log agrees with the history of the mesh, which ends any doubt about it."""
-    if log.unchecked and (cuts := log.unchecked.on_checked()):
-        yield Write([], cuts)
+    if log.unchecked and (deletes := log.unchecked.on_checked()):
+        yield Write([], deletes)
     log.unchecked = None
     state.backup.doubted.pop(log.slot.origin, None)
     if log.slot.origin in state.backup.apart:

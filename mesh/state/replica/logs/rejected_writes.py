@@ -76,7 +76,7 @@ def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
     # In one commit, or a crash could leave the base without the records that show it to be another history.
     # The document reads its blocks until it is replaced.
     spare = (*records.REJECTED, records.FORKS, records.ENDS, records.BLOCKS, records.DELTAS, records.SPARE)
-    yield Write([*parts, head], records.cut_all(state.name, spare=spare))
+    yield Write([*parts, head], records.stream_ranges(state.name, spare=spare))
     first = log.unchecked.shared + 1 if log.unchecked else 1
     text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"
     yield EmitFact(WritesLost(state.title, log.slot.origin, min(first, log.floor.seq), log.head.seq, text))
@@ -139,13 +139,13 @@ def _stuck(state: SpaceState) -> Iterator[tuple[Slot, SignedFrame]]:
 
 def forget(state: SpaceState) -> Actions:
     """Delete all that ``writes`` returns. A frame behind a damaged record may still come back from a peer."""
-    cuts = [(table, state.key, records.after_prefix(state.key)) for table in records.REJECTED]
+    deletes = [(table, state.key, records.after_prefix(state.key)) for table in records.REJECTED]
     state.rejected.recent.clear()
     for slot, frame in list(_stuck(state)):
         key = records.frame_key(slot, frame.last)
-        cuts.append((records.FRAMES, key, key + b"\0"))
+        deletes.append((records.FRAMES, key, key + b"\0"))
         state.early.drop(slot.origin, since=frame.first)
-    yield Write([], cuts)
+    yield Write([], deletes)
 
 
 def _writes_of(frame: SignedFrame) -> list[LostWrite]:

@@ -168,6 +168,6 @@ def cut(state: SpaceState, log: Log, end: int, reason: str) -> Actions:
         frames = [parse(raw) for raw in log.frames_after(state.disk, head.seq, log.head.seq)]
         yield from rejected_writes.keep(state, log.slot, frames, reason)
     else:
-        yield Write([], [records.cut_from(log.slot, head.seq + 1)])
+        yield Write([], [records.range_from(log.slot, head.seq + 1)])
     state.truncate(log, head)
     state.early.drop(log.slot.origin, since=head.seq + 1)

@@ -23,7 +23,7 @@ from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.replica.model.fork_proof import pack, unpack
 from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.base import Cut, Put, Storage
+from mesh.transport.base import KeyRange, Put, Storage
 from mesh.transport.frame import MARK_BYTES, NO_LONGER_KNOWN, SignedFrame, marked, parse, parse_stub
 from mesh.transport.identity import MESH_ID_BYTES, Identity, Mesh
 from mesh.transport.mesh_keys import admission
@@ -132,14 +132,14 @@ class _SecretChange:
                     self._storage.commit([*puts, (META, KEY, under_way.pack())])
                     puts = []
                     size = 0
-        cuts: list[Cut] = []
+        deletes: list[KeyRange] = []
         for key, base in _bases(self._storage):
             parts, head = pieces.split(records.BASE, key, self._sign_again(Snapshot.parse(base)), self._entropy)
-            cuts += pieces.named(records.BASE, key, self._storage.get(records.BASE, key) or b"")
+            deletes += pieces.named(records.BASE, key, self._storage.get(records.BASE, key) or b"")
             puts += [*parts, head]
         for key, raw in self._storage.scan(records.FORKS, b""):
             puts.append((records.FORKS, key, self._mark_proof(unpack(raw))))
-        self._storage.commit([*puts, (META, KEY, now.pack())], cuts)
+        self._storage.commit([*puts, (META, KEY, now.pack())], deletes)
 
     def _marked(self, frame: SignedFrame, raw: bytes) -> bytes:
         """Return ``raw``, which is ``frame`` or its stub, with a mark unless it is signed under the present id."""

@@ -16,22 +16,22 @@ from mesh.base.messages import LinkMessage
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
-from mesh.transport.base import Cut, Put
+from mesh.transport.base import KeyRange, Put
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId, Origin
 
 
 class Write(NamedTuple):
-    """Delete ``cuts`` and then store ``puts``, without waiting. A failed commit is retried."""
+    """Apply ``deletes`` and then store ``puts``, without waiting. A failed commit is retried."""
 
     puts: Sequence[Put]
-    cuts: Sequence[Cut] = ()
+    deletes: Sequence[KeyRange] = ()
 
 
 class Sweep(NamedTuple):
     """Delete these ranges of keys in the background, a few records at a time."""
 
-    cuts: Sequence[Cut]
+    deletes: Sequence[KeyRange]
 
 
 class Feed(NamedTuple):
@@ -176,7 +176,7 @@ class SaveWithRetry(NamedTuple):
     """Wait until these changes are on disk. A failed commit is retried."""
 
     puts: Sequence[Put]
-    cuts: Sequence[Cut] = ()
+    deletes: Sequence[KeyRange] = ()
     may_overtake: bool = False  # see ``Journal.append``
 
 
@@ -184,7 +184,7 @@ class SaveAhead(NamedTuple):
     """Commit once, without the journal, which may be waiting for the space. Raises ``StorageFault`` if that fails."""
 
     puts: Sequence[Put]
-    cuts: Sequence[Cut]
+    deletes: Sequence[KeyRange]
 
 
 Action: TypeAlias = (

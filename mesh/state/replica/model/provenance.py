@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from mesh.protocol.effects import Head
 from mesh.state.base import records
-from mesh.transport.base import Cut, Put, Storage
+from mesh.transport.base import KeyRange, Put, Storage
 
 PREFIX_BYTES = 4  # this much of a frame's hash is recorded
 # Each start adds the frames that were on disk then, 10 kB at most by default. Once the prefixes have reached this
@@ -69,12 +69,12 @@ class Provenance:
         self._has_unsent = True
         return [(records.UNSENT, self._key, self.shared.to_bytes(records.SEQ_BYTES))]
 
-    def on_send(self) -> list[Cut]:
+    def on_send(self) -> list[KeyRange]:
         """Return the records to remove when a frame goes to a peer."""
-        cuts = [self._cut(records.UNSENT)] if self._has_unsent else []
+        deletes = [self._key_range(records.UNSENT)] if self._has_unsent else []
         self._has_unsent = False
         self._has_sent = True
-        return cuts
+        return deletes
 
     def on_compaction(self, old_floor: Head, floor: Head, frames: Iterable[Head]) -> list[Put]:
         """Return the records to commit with the base into which ``frames`` were compacted."""
@@ -86,10 +86,10 @@ class Provenance:
         self.compacted = CompactedFrames(before.after, floor.seq, before.prefixes + prefixes)
         return [(records.COMPACTED, self._key, self.compacted.pack())]
 
-    def on_checked(self) -> list[Cut]:
+    def on_checked(self) -> list[KeyRange]:
         """Return the records to remove when the log is the history of the mesh."""
         stored = {records.UNSENT: self._has_unsent, records.COMPACTED: self.compacted is not None}
-        return [self._cut(table) for table, is_stored in stored.items() if is_stored]
+        return [self._key_range(table) for table, is_stored in stored.items() if is_stored]
 
-    def _cut(self, table: str) -> Cut:
+    def _key_range(self, table: str) -> KeyRange:
         return table, self._key, self._key + b"\0"

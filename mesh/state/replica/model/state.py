@@ -31,7 +31,7 @@ from mesh.state.replica.model.owner import ReplicaOwner
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.spooled_logs import SpooledLogs
 from mesh.state.replica.model.stored_blocks import StoredBlocks
-from mesh.transport.base import Cut, Storage
+from mesh.transport.base import KeyRange, Storage
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse, parse_stub
 from mesh.transport.identity import LOG_BYTES, NodeId, Origin
 from mesh.transport.spool import Bytes
@@ -99,14 +99,14 @@ class Base:
         self.holes: Holes = ()  # what the document lacks after damage, here or on another member (``salvage.py``)
         self.on_gaps_changed: Callable[[], None] = lambda: None  # ``Repairs`` sets it once the replica is in use
         self.lacking_alike: set[NodeId] = set()  # the members that are known to have the same gaps
-        self.pieces: list[Cut] = []  # the range of its keys, if it is too large for one record
+        self.pieces: list[KeyRange] = []  # the range of its keys, if it is too large for one record
         self.unsaved: Bytes | None = None  # its bytes, until they are on disk
         self.needs_room = False  # they fit there only if the same commit deletes what they replace
 
         # Readers, whose records must not be deleted yet.
         self.comparisons = 0  # running comparisons of a former document with the live one; they read the blocks of both
         self.offers: list[OfferedBase] = []
-        self.lent: Counter[Cut] = Counter()  # the number of running transfers of each range of pieces
+        self.lent: Counter[KeyRange] = Counter()  # the number of running transfers of each range of pieces
 
         # For members of 0.5.
         self.converted: ConvertedSnapshot | None = None

@@ -24,7 +24,7 @@ from crdt.core.blocks import DIGEST_BYTES, Block
 from crdt.engine.paging import Maps, blocks_in
 from mesh.protocol.generations import read_stream
 from mesh.state.base import records
-from mesh.transport.base import Cut, Put, Records, StorageFault
+from mesh.transport.base import KeyRange, Put, Records, StorageFault
 
 KEPT = b"kept"  # follows the stream in the key of the list of kept blocks, in the table ``spare``
 # What a join keeps: the chunks of its snapshot, the blocks that it fetches, and those that it shares with the base.
@@ -42,7 +42,7 @@ def digests_in(maps: Maps) -> set[bytes]:
 
 
 class StoredBlocks:
-    """Reads blocks by digest, and returns the puts and cuts that store or delete them."""
+    """Reads blocks by digest, and returns the puts and deletes for them."""
 
     def __init__(self, stream: str, disk: Callable[[], Records], damaged: set[bytes]) -> None:
         self.maps: Maps = {}  # the blocks of the base
@@ -208,7 +208,7 @@ class StoredBlocks:
         listed = self._stored.union(self._doubtful, *self.kept.values()) - digests_in(self.maps)
         return records.SPARE, self._key + KEPT, b"".join(sorted(listed))
 
-    def kept_cut(self) -> Cut:
+    def kept_range(self) -> KeyRange:
         return records.SPARE, self._key + KEPT, self._key + KEPT + b"\0"
 
     def doubtful_among(self, digests: Iterable[bytes]) -> list[bytes]:
@@ -242,18 +242,18 @@ class StoredBlocks:
         lists = {id(blocks): blocks for maps in (*others, *self._loans) for blocks in maps.values()}
         return set(map(_digest, chain.from_iterable(lists.values()))).union(*self.kept.values())
 
-    def remove_unused(self, document_maps: Maps, count_max: int) -> list[Cut]:
-        """Forget up to ``count_max`` blocks that are not needed, and return the cuts that remove them."""
+    def remove_unused(self, document_maps: Maps, count_max: int) -> list[KeyRange]:
+        """Forget up to ``count_max`` blocks that are not needed, and return the ranges that remove them."""
         if not self._stored and not self._doubtful and not self.deltas:
             return []
         in_use = self.in_use(self.maps, document_maps)
-        delta_cuts = self._cuts(records.DELTAS, self.deltas.keys() - in_use)
+        delta_ranges = self._key_ranges(records.DELTAS, self.deltas.keys() - in_use)
         self._stored.difference_update(self.deltas.keys() - in_use)
         self.deltas = {digest: delta for digest, delta in self.deltas.items() if digest in in_use}
         unused = (self._stored | self._doubtful) - in_use - sources_of(self.deltas.values())
         removed = sorted(unused)[:count_max]
         self._forget(removed)
-        return [*delta_cuts, *self._cuts(records.BLOCKS, removed)]
+        return [*delta_ranges, *self._key_ranges(records.BLOCKS, removed)]
 
     def _forget(self, digests: Collection[bytes]) -> None:
         self._stored.difference_update(digests)
@@ -262,22 +262,22 @@ class StoredBlocks:
             del self.unsaved[digest]
         self._damaged.difference_update([self._key + digest for digest in digests])
 
-    def _cuts(self, table: str, digests: Iterable[bytes]) -> list[Cut]:
+    def _key_ranges(self, table: str, digests: Iterable[bytes]) -> list[KeyRange]:
         keys = [self._key + digest for digest in sorted(digests)]
         return [(table, key, key + b"\0") for key in keys]
 
     # -- expansion -----------------------------------------------------------------------------------------------------
 
-    def begin_expansion(self, digests: Collection[bytes], document_maps: Maps) -> list[Cut]:
-        """Return the cuts for the commit that stores these deltas as blocks. Call ``end_expansion`` if it succeeds."""
+    def begin_expansion(self, digests: Collection[bytes], document_maps: Maps) -> list[KeyRange]:
+        """Return the deletes for the commit that stores these deltas as blocks. Call ``end_expansion`` if it succeeds."""
         others = [self.deltas[digest] for digest in self.deltas.keys() - digests]
         unused = sources_of(self.deltas.values()) - sources_of(others) - self.in_use(self.maps, document_maps)
         self._stored -= unused
         self._doubtful |= unused
-        return [*self._cuts(records.DELTAS, digests), *self._cuts(records.BLOCKS, unused)]
+        return [*self._key_ranges(records.DELTAS, digests), *self._key_ranges(records.BLOCKS, unused)]
 
-    def end_expansion(self, cuts: Iterable[Cut]) -> None:
-        for table, key, _ in cuts:
+    def end_expansion(self, deletes: Iterable[KeyRange]) -> None:
+        for table, key, _ in deletes:
             if table == records.DELTAS:
                 self.deltas.pop(key[-DIGEST_BYTES:], None)
             else:
