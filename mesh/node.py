@@ -543,9 +543,9 @@ class Node(CoreNode, Work):
         The node follows changes of the tools, and reconnects after a failure. Raises ``NoEndpoint``, and
         ``ValueError`` if there are too many tools.
 
-        An import has at most 256 tools. In their names ``/`` becomes ``.``, and names above 64 characters are cut.
-        Bytes are sent as base64. A result whose schema has only the field ``result`` is unwrapped. A command is started
-        twice, the first time to list its tools.
+        An import has at most 256 tools. In their names ``/`` becomes ``.``, and names above 64 characters are
+        truncated. Bytes are sent as base64. A result whose schema has only the field ``result`` is unwrapped. A command
+        is started twice, the first time to list its tools.
         """
         require("mcp", "node.import_mcp()")
         self._running("node.import_mcp()")

@@ -14,7 +14,19 @@ from typing import Any, Literal, TypeVar
 
 from sim.base import shapes
 from sim.base.errors import SimError
-from sim.base.faults import Bandwidth, Clog, Cut, Duplicates, Fault, Firewall, Flapping, Latency, Loss, OneWay, Rule
+from sim.base.faults import (
+    Bandwidth,
+    Clog,
+    Duplicates,
+    Fault,
+    Firewall,
+    Flapping,
+    Latency,
+    Loss,
+    OneWay,
+    Partition,
+    Rule,
+)
 from sim.base.plan import Plan, Planned
 from sim.base.seed import Seed, Source, chance
 from sim.machine.network import Network
@@ -116,13 +128,13 @@ class Trouble:
     # -- faults of the network ---------------------------------------------------------------------------------------
 
     def partition(self, *groups: Iterable[SimNode[Any] | str] | shapes.Shape) -> Rule:
-        """Cut the network between the groups of nodes, until the fault is removed.
+        """Partition the network between the groups of nodes, until the fault is removed.
 
         A single group is cut off from all other nodes so far. A node that is spawned later reaches all sides, unless a
         group has its name. Instead of groups, you can pass a shape from ``bridge`` or ``ring``.
         """
         if len(groups) == 1 and isinstance(groups[0], shapes.Shape):
-            return self._rule(Cut(groups[0].text, groups[0].pairs))
+            return self._rule(Partition(groups[0].text, groups[0].pairs))
         sides = [names_of(group) for group in groups]
         if len(sides) == 1:
             sides.append([node.name for node in self.nodes if node.name not in sides[0]])
@@ -130,7 +142,7 @@ class Trouble:
         if twice:
             raise ValueError(f"{', '.join(twice)} cannot be on two sides of a partition")
         shape = shapes.islands(*sides)
-        return self._rule(Cut(shape.text, shape.pairs))
+        return self._rule(Partition(shape.text, shape.pairs))
 
     def one_way(self, sender: Any, receiver: Any) -> Rule:
         """Drop everything from ``sender`` to ``receiver``. Each is one node or several."""

@@ -3,8 +3,8 @@
 A ``MemoryNetwork`` knows hosts by name, and each node gets a ``MemoryTransport(network, host)``. Messages arrive in
 order, in a later turn of the loop and after ``delay_ns()``. About ``wire_bytes`` pass in each turn and direction.
 
-``cut`` separates two hosts silently, like a pulled cable. Their messages wait, and arrive after ``heal`` unless one end
-has given up. ``reset`` closes their conduits.
+``partition`` separates two hosts silently, like a pulled cable. Their messages wait, and arrive after ``heal`` unless
+one end has given up. ``reset`` closes their conduits.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class MemoryConduit:
 
     def _pump(self) -> None:
         self._is_pumping = False
-        if self._network.is_cut(self.host, self.other.host):
+        if self._network.is_partitioned(self.host, self.other.host):
             return  # ``heal`` starts it again
         budget = self._network.wire_bytes
         had_backlog = self._backlog > 0
@@ -120,7 +120,7 @@ class MemoryNetwork:
         self.env = env
         self._listeners: dict[tuple[str, int], _MemoryListener] = {}
         self._hosts: dict[str, None] = {}
-        self._cut: dict[frozenset[str], None] = {}
+        self._partitions: dict[frozenset[str], None] = {}
         self._conduits: dict[MemoryConduit, None] = {}
         self._made = 0  # counts connections, to give each its own binding and source port
         self._port = FIRST_PORT  # the last one that was assigned for port 0
@@ -129,16 +129,16 @@ class MemoryNetwork:
         """Call ``callback`` in a later turn of the loop, after the network's delay."""
         return self.env.call_at(self.env.mono() + self._delay_ns(), callback)
 
-    def is_cut(self, one: str, other: str) -> bool:
-        return frozenset((one, other)) in self._cut
+    def is_partitioned(self, one: str, other: str) -> bool:
+        return frozenset((one, other)) in self._partitions
 
-    def cut(self, one: str, other: str) -> None:
+    def partition(self, one: str, other: str) -> None:
         """Hold back all traffic between two hosts, without notifying either."""
-        self._cut[frozenset((one, other))] = None
+        self._partitions[frozenset((one, other))] = None
 
     def heal(self, one: str, other: str) -> None:
-        """Undo ``cut``, and deliver the messages that were held back."""
-        self._cut.pop(frozenset((one, other)), None)
+        """Undo ``partition``, and deliver the messages that were held back."""
+        self._partitions.pop(frozenset((one, other)), None)
         for conduit in list(self._conduits):
             if {conduit.host, conduit.other.host} == {one, other}:
                 conduit.pump_soon()
@@ -179,12 +179,12 @@ class MemoryNetwork:
             del self._listeners[listener.host, listener.port]
 
     def connect(self, host: str, address: str) -> Conduit | DialFailed | None:
-        """Connect ``host`` to ``address``. Return the conduit or the failure, or None while the two are cut apart."""
+        """Connect ``host`` to ``address``. Return the conduit or the failure, or None while the two are partitioned."""
         target = _split(address)
         if target is None:
             return DialFailed(address, DialFault.INVALID)
         target_host, _ = target
-        if self.is_cut(host, target_host):
+        if self.is_partitioned(host, target_host):
             return None
         listener = self._listeners.get(target)
         if listener is None:

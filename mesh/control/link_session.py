@@ -1,6 +1,6 @@
 """A session over the link between a client and a member.
 
-A message is cut into frames, each of which begins with a byte that is 1 if more follow.
+A message is split into frames, each of which begins with a byte that is 1 if more follow.
 """
 
 from __future__ import annotations

@@ -173,7 +173,7 @@ class Retire(DangerousRequest, frozen=True, tag="retire"):
         return True
 
 
-class Cut(ControlRequest, frozen=True, tag="cut"):
+class Partition(ControlRequest, frozen=True, tag="cut"):
     """Block all traffic to and from these nodes (``up --chaos`` only)."""
 
     nodes: Annotated[list[Name], Meta(max_length=1024)]
@@ -185,7 +185,7 @@ class Cut(ControlRequest, frozen=True, tag="cut"):
 
 
 class Heal(ControlRequest, frozen=True, tag="heal"):
-    """Undo ``Cut`` (``up --chaos`` only)."""
+    """Undo ``Partition`` (``up --chaos`` only)."""
 
     async def answer(self, node: CoreNode) -> Any:
         Process.of(node).check_chaos()

@@ -35,7 +35,7 @@ class Drain:
         self._heard_at = never  # when a lost neighbour was last heard
         self._published_at = never
         self._written_at = never
-        self._is_cut = False  # the neighbour that was lost last fell silent, so it may still run
+        self._is_partitioned = False  # the neighbour that was lost last fell silent, so it may still run
         self._has_reported = False  # ``after_stall`` has warned of a loss
         self._expects_disk = False  # it has met a member with a disk, or a script that relies on the mesh
         self._sees_disk = False  # a member with a disk is present
@@ -54,7 +54,7 @@ class Drain:
             self._expects_disk = any(record.durable or record.is_guest for record in others)
 
     def on_unlinked(self, cause: str, heard_at: int) -> None:
-        self._is_cut = cause == "timeout"
+        self._is_partitioned = cause == "timeout"
         self._unlinked_at = self._env.mono()
         self._heard_at = max(self._heard_at, heard_at)
 
@@ -241,7 +241,7 @@ class Drain:
 
     def _unheard(self) -> list[str]:
         """Describe the data that only this node has, of all that it has sent since it last heard a neighbour."""
-        if not self._is_cut:  # the neighbours have ended, and had what was sent before that
+        if not self._is_partitioned:  # the neighbours have ended, and had what was sent before that
             runtime = self._runtime
             has_lost_mesh = runtime.joining.has_met and runtime.joining.misses_mesh()
             is_lost = has_lost_mesh and self._written_at > self._unlinked_at and runtime.spaces.holders.only_here()

@@ -22,7 +22,7 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 
 TICK_NS = 250 * MILLISECOND
-FRESH_TICKS = 12  # a link that was silent for longer is probed before use: the overlay notices a cut in this time
+FRESH_TICKS = 12  # a link that was silent for longer is probed before use: the overlay notices a partition in this time
 CHECK_TICKS = 5  # the timeout of the probe before use; four round trips are added
 QUIET_TICKS = 4  # while an answer is outstanding, the link is probed after this much silence
 SILENT_TICKS = 12  # while an answer is outstanding, the link is closed after this much silence and four round trips

@@ -134,8 +134,8 @@ class Rule(Fault):
         return PASS
 
 
-class Cut(Rule):
-    """A partition: drops all packets, including those in flight."""
+class Partition(Rule):
+    """Drops all packets, including those in flight."""
 
     kind = "partition"
 
@@ -146,13 +146,13 @@ class Cut(Rule):
         return DROP
 
 
-class OneWay(Cut):
+class OneWay(Partition):
     """Cuts one direction. Data still arrives in the other, but its acknowledgements are lost."""
 
     kind = "one_way"
 
 
-class Flapping(Cut):
+class Flapping(Partition):
     """A partition that repeats: the links are cut for ``down`` ns, and then work for ``up`` ns."""
 
     kind = "flapping"

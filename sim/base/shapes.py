@@ -32,8 +32,8 @@ def islands(*sides: Iterable[str]) -> Shape:
 
 def bridge(middle: Iterable[str], one: Iterable[str], other: Iterable[str]) -> Shape:
     """A partition in which ``one`` and ``other`` cannot reach each other, but both can reach ``middle``."""
-    cut = islands(one, other)
-    return Shape(f"{cut.text} over {','.join(middle)}", cut.pairs)
+    sides = islands(one, other)
+    return Shape(f"{sides.text} over {','.join(middle)}", sides.pairs)
 
 
 def ring(order: Sequence[str]) -> Shape:
@@ -71,8 +71,8 @@ def draw(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
         case "isolate":
             return (kind, shuffled[:1], shuffled[1:])
         case "uneven":  # two or three islands
-            cuts = sorted(rng.sample(range(1, count), rng.randrange(1, 3)))
-            return (kind, *(shuffled[a:b] for a, b in zip([0, *cuts], [*cuts, count], strict=True)))
+            borders = sorted(rng.sample(range(1, count), rng.randrange(1, 3)))
+            return (kind, *(shuffled[a:b] for a, b in zip([0, *borders], [*borders, count], strict=True)))
         case "bridge":
             return (kind, shuffled[:1], shuffled[1 : 1 + count // 2], shuffled[1 + count // 2 :])
         case "ring":

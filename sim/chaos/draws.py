@@ -37,7 +37,7 @@ def _two_nodes(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
 
 
 def _one_way(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
-    """Draw the two ends of a one-way cut: two single nodes, or a group and the rest."""
+    """Draw the two ends of a one-way partition: two single nodes, or a group and the rest."""
     shuffled = rng.sample(names, len(names))
     if chance(rng, 0.5):
         return shuffled[:1], shuffled[1:2]

@@ -15,7 +15,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, Protocol, TypeAlias
 
-from sim.base.faults import Bandwidth, Cut, Duplicates, Fault, Firewall, Rule
+from sim.base.faults import Bandwidth, Duplicates, Fault, Firewall, Partition, Rule
 from sim.base.seed import Seed, Source, chance, exponentials
 from sim.base.trace import Trace, mark
 from sim.loop.loop import SimLoop
@@ -48,7 +48,7 @@ class Path:
     """One direction between two machines. It applies the network's rules to each packet."""
 
     __slots__ = (
-        "_cuts",
+        "_partitions",
         "_rules",
         "_scope",
         "_streams",
@@ -78,7 +78,7 @@ class Path:
         self.bytes = 0  # of those frames
         self._version = -1  # ``network.version`` at the last call of ``_select_rules``
         self._rules: list[Rule] = []  # the rules that cover this path
-        self._cuts: list[Rule] = []  # those among them that may sever it
+        self._partitions: list[Rule] = []  # those among them that may sever it
         self.limit: Bandwidth | None = None  # the lowest bandwidth among them
         self._streams: dict[Rule, Random] = {}  # each rule's random numbers for this path
 
@@ -87,7 +87,7 @@ class Path:
         sender = self.sender.name
         receiver = self.receiver.name
         self._rules = [rule for rule in self.network.rules if rule.covers(sender, receiver)]
-        self._cuts = [rule for rule in self._rules if type(rule).severs is not Rule.severs]
+        self._partitions = [rule for rule in self._rules if type(rule).severs is not Rule.severs]
         limits = [rule for rule in self._rules if isinstance(rule, Bandwidth)]
         self.limit = min(limits, key=lambda rule: rule.bytes_per_s, default=None)
 
@@ -98,9 +98,9 @@ class Path:
         return found
 
     def severed(self) -> bool:
-        """Whether nothing can arrive now: a cut, or a receiver without power.
+        """Whether nothing can arrive now: a partition, or a receiver without power.
 
-        A cut that causes the answer is counted as having fired.
+        A partition that causes the answer is counted as having fired.
         """
         if not self.receiver.powered:
             return True
@@ -108,7 +108,7 @@ class Path:
             return False
         if self._version != self.network.version:
             self._select_rules()
-        for rule in self._cuts:
+        for rule in self._partitions:
             if rule.severs(self.sender.name, self.receiver.name):
                 rule.fire()
                 return True
@@ -131,7 +131,7 @@ class Path:
             verdict = rule.judge(size, self._stream(rule))
             if verdict.drop:
                 rule.fire()
-                tally["cut" if isinstance(rule, Cut) else "lost"] += 1
+                tally["cut" if isinstance(rule, Partition) else "lost"] += 1
                 return DROPPED
             if verdict.hold:
                 rule.fire()
@@ -262,8 +262,8 @@ class Network:
         for sender, recipients, text in self._waves.pop(self.loop.now):
             self.trace.record(self.loop.now, f"{sender.name}>all", f"heard {text}")
             for receiver, deliver in recipients:
-                is_cut = self.path(sender, receiver).severed() if self.rules else not receiver.powered
-                if is_cut:
+                is_severed = self.path(sender, receiver).severed() if self.rules else not receiver.powered
+                if is_severed:
                     self.datagrams["cut"] += 1
                 else:
                     arrived[receiver].append(deliver)
@@ -296,8 +296,8 @@ class Network:
             self.loop.at(self.loop.now + delay, arrives, source)
 
     def _datagram_arrives(self, sender: Machine, receiver: Machine, text: str, deliver: Callable[[], None]) -> None:
-        is_cut = self.path(sender, receiver).severed() if self.rules else not receiver.powered
-        if is_cut:
+        is_severed = self.path(sender, receiver).severed() if self.rules else not receiver.powered
+        if is_severed:
             self.datagrams["cut"] += 1
             return
         self.datagrams["delivered"] += 1

@@ -46,13 +46,13 @@ def missing_links(world: World) -> None:
     rng = world.seed.stream("story")
     hub, *others = rng.sample(world.nodes, 5)  # the hub keeps its links, so the mesh stays connected
     pairs = [(a, b) for at, a in enumerate(others) for b in others[at + 1 :]]
-    cuts = [world.partition([a], [b]) for a, b in rng.sample(pairs, rng.randint(1, 3))]
+    partitions = [world.partition([a], [b]) for a, b in rng.sample(pairs, rng.randint(1, 3))]
     world.run_for(5.0)  # until every cut link is given up
     assert everybody_sees_everybody(world), "who has one link is not down"
     _write_and_confirm(world, world.nodes, 40)
     world.run_until(_all_compacted, within=10.0)
-    for cut in cuts:
-        cut.remove()
+    for partition in partitions:
+        partition.remove()
     world.run_until(converged, within=10.0)
     assert hub.node.counter("n").value == 200
     check_floors(world)

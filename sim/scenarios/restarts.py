@@ -144,15 +144,15 @@ def churn(world: World) -> None:
 def thundering_heal(world: World) -> None:
     """Nine isolated nodes write, and then reconnect at the same moment. They converge without a storm of messages."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    cuts = [world.partition([member]) for member in world.nodes[:-1]]
+    partitions = [world.partition([member]) for member in world.nodes[:-1]]
     for _ in range(20):
         for member in world.nodes:
             member.node.counter("n").increment()
             member.node.map("m")[member.name] = world.now
         world.run_for(1.0)
     sent = world.network.frames["sent"]
-    for cut in cuts:
-        cut.remove()
+    for partition in partitions:
+        partition.remove()
     _check_converged(world, 180, within=20.0)
     world.run_for(3.0)
     check_quiet(world)

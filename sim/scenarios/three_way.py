@@ -21,9 +21,9 @@ def three_way_heal(world: World) -> None:
         node.node.set("s").add(node.name)
     world.run_for(20.0)
     check_clocks(world)
-    for cut in (bc, ac, ab):
-        assert converged(world) == (cut is ab)  # with two cuts gone, the third island relays
-        cut.remove()
+    for partition in (bc, ac, ab):
+        assert converged(world) == (partition is ab)  # with two partitions gone, the third island relays
+        partition.remove()
         world.run_for(5.0)
     world.run_until(everybody_sees_everybody, within=20.0)
     world.run_until(converged, within=10.0)
@@ -66,8 +66,8 @@ def flapping_link(world: World) -> None:
     a, b, *_ = world.nodes
     rng = world.seed.stream("story")
     for _ in range(15):
-        with world.partition([a], [b]) as cut:
-            cut.asked = False  # it may be too short to have an effect
+        with world.partition([a], [b]) as partition:
+            partition.asked = False  # it may be too short to have an effect
             a.node.counter("n").increment()
             world.run_for(rng.random())
         b.node.counter("n").increment()

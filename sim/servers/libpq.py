@@ -75,8 +75,8 @@ class _SizesOnly(Segmenter):
     """Keeps the text of requests out of the trace. Django and SQLAlchemy name savepoints and cursors after memory
     addresses, which differ in each run."""
 
-    def cut(self, data: bytes, start: int) -> tuple[bytes, int]:
-        record, end = super().cut(data, start)
+    def next_packet(self, data: bytes, start: int) -> tuple[bytes, int]:
+        record, end = super().next_packet(data, start)
         packet = Placeholder(len(record))
         packet.record = data[start:end]
         return packet, end

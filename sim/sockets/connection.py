@@ -93,7 +93,7 @@ class Connection:
             return len(data)
         sent = 0
         while sent < len(data) and self._has_window():
-            packet, sent = self.segmenter.cut(data, sent)
+            packet, sent = self.segmenter.next_packet(data, sent)
             self._flow.unread += len(packet)
             self._flow.send(packet)
         if sent < len(data):
@@ -121,7 +121,7 @@ class Connection:
             if len(data) > limit:
                 if pieces and self.segmenter.is_encrypted:
                     # Leave the whole TLS record for the next read. The lengths of earlier records differ between runs,
-                    # so a cut at ``limit`` would fall at a different byte each time.
+                    # so a split at ``limit`` would fall at a different byte each time.
                     inbox.appendleft((data, size))
                 else:
                     inbox.appendleft((data[limit:], size))

@@ -1,4 +1,4 @@
-"""Cuts what a program sends into the packets of a TCP stream.
+"""Splits what a program sends into the packets of a TCP stream.
 
 OpenSSL has its own random numbers, so the bytes of TLS differ in each run, and so do the lengths of signatures,
 certificates and tickets. Neither may reach the trace or the timing. So the network sees a placeholder for each record.
@@ -40,11 +40,11 @@ class Segmenter:
         self._gap = SPLIT_GAP
         self._until_split = self._draw(2 * self._gap)  # packets until one is cut short, to test partial reads
 
-    def cut(self, data: bytes, start: int) -> tuple[bytes, int]:
+    def next_packet(self, data: bytes, start: int) -> tuple[bytes, int]:
         """Return the packet that begins at ``start``, and where the next one begins."""
         if self.is_encrypted or (start == 0 and TLS_HELLO.match(data)):
             self.is_encrypted = True
-            return self._cut_record(data, start)
+            return self._next_record(data, start)
         packet = data[start : start + SEGMENT_BYTES_MAX]
         self._until_split -= 1
         if self._until_split < 0:
@@ -56,7 +56,7 @@ class Segmenter:
     def _draw(self, limit: int) -> int:
         return self._source.tie() * limit >> 64
 
-    def _cut_record(self, data: bytes, start: int) -> tuple[bytes, int]:
+    def _next_record(self, data: bytes, start: int) -> tuple[bytes, int]:
         header = TLS_HEADER.match(data, start)
         end = start + SEGMENT_BYTES_MAX if header is None else header.end() + int.from_bytes(header[1])
         record = data[start:end]

@@ -107,7 +107,7 @@ def test_at_most_sixteen_dials_and_wishes_go_first() -> None:
     net = Net()
     a, b = Node(net, "a"), Node(net, "b")
     for n in range(100):
-        net.network.cut("ha", f"hole{n}")
+        net.network.partition("ha", f"hole{n}")
         a.dialer.hint(Hint("mdns", (f"hole{n}:1", f"hole{n}:2"), Identity(n.to_bytes(32, "big"), net.suite).id))
     net.env.run_for(0.5)
     assert a.dialer.counts["dials"] == 12

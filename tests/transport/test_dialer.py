@@ -23,7 +23,7 @@ def test_one_wrong_address_among_three_costs_a_stagger() -> None:
     net = Net()
     a, b = Node(net, "a"), Node(net, "b")
     net.network.add_host("hole")
-    net.network.cut("ha", "hole")
+    net.network.partition("ha", "hole")
     a.wish(b, "hole:7", "hb:9", b.address)
     assert net.env.run_until(net.linked, within=1) < 0.2
 
@@ -72,7 +72,7 @@ def test_a_lost_peer_is_dialled_at_once_and_a_refusal_is_told() -> None:
 def test_a_dead_process_is_told_at_once_though_another_address_of_it_leads_nowhere() -> None:
     net = Net()
     a, b = Node(net, "a"), Node(net, "b")
-    net.network.cut("ha", "hole")
+    net.network.partition("ha", "hole")
     a.wish(b, "hole:7", b.address)
     net.env.run_until(net.linked, within=1)
     net.env.run_for(10)
@@ -111,7 +111,7 @@ def test_fresh_news_is_tried_before_addresses_that_failed() -> None:
     a, b = Node(net, "a"), Node(net, "b")
     holes = tuple(f"hole{n}:1" for n in range(20))
     for hole in holes:
-        net.network.cut("ha", hole[:-2])
+        net.network.partition("ha", hole[:-2])
     b.kill()
     a.wish(b, *holes[:10])
     a.wish(b, *holes[10:])
@@ -137,7 +137,7 @@ def test_a_wish_leaves_the_queue_of_hints() -> None:
     net = Net()
     a, b = Node(net, "a"), Node(net, "b")
     for n in range(20):
-        net.network.cut("ha", f"hole{n}")
+        net.network.partition("ha", f"hole{n}")
         a.dialer.hint(Hint("mdns", (f"hole{n}:1",), Identity(n.to_bytes(32, "big"), net.suite).id))
     net.env.run_for(0.1)
     a.dialer.hint(Hint("mdns", (b.address,), b.id))
@@ -150,7 +150,7 @@ def test_a_wish_leaves_the_queue_of_hints() -> None:
 def test_silence_is_not_a_refusal() -> None:
     net = Net()
     a, b = Node(net, "a"), Node(net, "b")
-    net.network.cut("ha", "hb")
+    net.network.partition("ha", "hb")
     a.wish(b)
     net.env.run_for(20)
     assert a.unreached and not any(refused for _, refused in a.unreached)

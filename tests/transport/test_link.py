@@ -104,8 +104,8 @@ def test_oneself() -> None:
 
 def test_a_silent_end_is_given_up_after_five_seconds() -> None:
     pair = Pair()
-    pair.env.run_until(lambda: pair.network.is_cut("ha", "hb") or bool(inside.conduits(pair.network)), within=1)
-    pair.network.cut("ha", "hb")
+    pair.env.run_until(lambda: pair.network.is_partitioned("ha", "hb") or bool(inside.conduits(pair.network)), within=1)
+    pair.network.partition("ha", "hb")
     pair.env.run_for(4.9)
     assert not pair.refused
     pair.env.run_for(0.2)
@@ -117,7 +117,7 @@ def test_found_a_dialler_that_gave_up_waiting_for_the_welcome_broke_no_rule() ->
     nodes in one process on a busy machine did so to each other."""
     pair = Pair()
     pair.env.run_until(lambda: "b" in pair.links, within=1)
-    pair.network.cut("ha", "hb")  # the welcome is on its way
+    pair.network.partition("ha", "hb")  # the welcome is on its way
     pair.env.run_for(6)
     assert {who: each.reason for who, each in pair.refused.items()} == {"a": "handshake-timeout"}
     pair.network.heal("ha", "hb")
@@ -234,7 +234,7 @@ def test_a_receiver_that_is_not_done_holds_the_sender_back_but_never_control() -
 
 def test_a_peer_that_takes_no_control_is_dead() -> None:
     pair = Pair().up()
-    pair.network.cut("ha", "hb")
+    pair.network.partition("ha", "hb")
     for _ in range(2000):
         assert pair.links["a"].try_send(Lane.CONTROL, bytes(1000))
     pair.env.run_for(0.1)

@@ -79,7 +79,7 @@ def test_why_a_dial_made_nothing(address: str, fault: DialFault) -> None:
 def test_a_cut_is_silent_and_holds_back_what_was_sent() -> None:
     net = Net()
     one, other = net.pair()
-    net.network.cut("a", "b")
+    net.network.partition("a", "b")
     one.conduit.send(b"x")
     outcome = net.dial("b:7")
     assert isinstance(outcome, DialFailed) and outcome.fault is DialFault.TIMEOUT
@@ -91,7 +91,7 @@ def test_a_cut_is_silent_and_holds_back_what_was_sent() -> None:
 
 def test_a_dial_succeeds_when_the_cut_heals_in_time_unless_called_off() -> None:
     net = Net()
-    net.network.cut("a", "b")
+    net.network.partition("a", "b")
     outcome: list[Conduit | DialFailed] = []
     net.a.dial("b:7", outcome.append, 3 * SECOND)
     net.a.dial("b:7", outcome.append, 3 * SECOND).cancel()

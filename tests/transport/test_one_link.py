@@ -52,7 +52,7 @@ def test_a_peer_that_lost_power_is_not_locked_out_by_its_half_open_link(dialler:
     one.wish(two)
     net.env.run_until(net.linked, within=1)
     net.env.run_for(10)
-    net.network.cut("ha", "hb")  # the power goes: no end is seen
+    net.network.partition("ha", "hb")  # the power goes: no end is seen
     for conduit in list(inside.conduits(net.network)):
         net.network.forget(conduit)
         inside.queue(conduit).clear()
@@ -137,7 +137,7 @@ def test_after_any_weather_each_pair_has_one_link_and_nothing_is_left_over(seed:
                 dead[0].boot()
                 wish_all(dead.pop(0))
             case "cut":
-                net.network.cut(f"h{one}", f"h{other}")
+                net.network.partition(f"h{one}", f"h{other}")
                 cuts.append((f"h{one}", f"h{other}"))
             case "heal" if cuts:
                 net.network.heal(*cuts.pop(0))

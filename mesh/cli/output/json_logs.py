@@ -67,7 +67,7 @@ class EcsFormatter(logging.Formatter):
             fields["error.stack_trace"] = stacks
         if extra := {name: value for name, value in vars(record).items() if name not in USUAL}:
             fields["gossamer.data"] = _data(extra)
-        return json.dumps({name: _cut(each) if isinstance(each, str) else each for name, each in fields.items()})
+        return json.dumps({name: _truncate(each) if isinstance(each, str) else each for name, each in fields.items()})
 
     def line(
         self,
@@ -249,8 +249,10 @@ def _data(values: dict[str, Any]) -> str:
         return text
     share = TEXT_CHARS_MAX // 3 // len(values)  # escaping a text of JSON again may double it
     parts = {name: _encode(each) for name, each in values.items()}
-    shorter = _encode({name: values[name] if len(each) <= share else _cut(each, share) for name, each in parts.items()})
-    return shorter if len(shorter) <= TEXT_CHARS_MAX else _encode({"…": _cut(text, TEXT_CHARS_MAX // 3)})
+    shorter = _encode(
+        {name: values[name] if len(each) <= share else _truncate(each, share) for name, each in parts.items()}
+    )
+    return shorter if len(shorter) <= TEXT_CHARS_MAX else _encode({"…": _truncate(text, TEXT_CHARS_MAX // 3)})
 
 
 def _plain(value: Any, above: tuple[int, ...]) -> Any:
@@ -275,7 +277,7 @@ def _text(convert: Callable[[Any], str], value: Any) -> str:
         return f"<unprintable {type(value).__name__}>"
 
 
-def _cut(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
+def _truncate(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Also without lone surrogates, which are no valid Unicode."""
     if (more := len(text) - chars_max) > 0:
         half = chars_max // 2

@@ -31,7 +31,7 @@ from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import Upkeep
 
 GONE_LOGS_MIN = 32  # fewer logs of nodes that have gone are not worth a new generation (a guess: they take 30 kB)
-ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most cuts and restarts are shorter)
+ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most partitions and restarts are shorter)
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
 PRUNE_EVERY_S = 60.0

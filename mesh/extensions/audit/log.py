@@ -71,7 +71,7 @@ class AuditLog:
         return Head.sign(self._context.identity, 1, last, hash), size
 
     def add(self, event: str, fields: dict[str, object], mark: bytes = b"") -> None:
-        """Append an entry soon. Empty fields are left out, and long texts are cut. ``mark`` is stored with it."""
+        """Append an entry soon. Empty fields are left out, and long texts are truncated. ``mark`` is stored with it."""
         if len(self.pending) >= PENDING_MAX:
             self.omit(event)
         else:

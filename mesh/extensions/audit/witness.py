@@ -1,7 +1,7 @@
 """What a witness holds of another member's log, and when it accepts a new head.
 
-A new head needs a proof that it continues the one held. Without that rule a log could be cut, and then grow beyond its
-former length. A head that was not continued is kept as evidence.
+A new head needs a proof that it continues the one held. Without that rule a log could be truncated, and then grow
+beyond its former length. A head that was not continued is kept as evidence.
 """
 
 from __future__ import annotations

@@ -503,7 +503,7 @@ def _key_to_send(record: Record) -> bytes | None:
 
 
 def _headers_to_send(record: Record) -> list[tuple[str, bytes | None]]:
-    """Those that the route has not changed are sent as they were received. The client would cut a str at NUL."""
+    """Those that the route has not changed are sent as they were received. The client would truncate a str at NUL."""
     texts = {ID: record.id, **record.headers} if record.id else record.headers
     received = _as_text(raw := record.raw_headers or ())
     kept = [(name, value) for name, value in raw if texts.get(name) == received[name]]

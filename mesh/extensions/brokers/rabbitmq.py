@@ -35,7 +35,7 @@ from mesh.extensions.connections.supervisor import CALL_S, OPEN_S
 from mesh.transport.address import join_address
 
 NAME_BYTES_MAX = 255  # a short string of AMQP: names, routing keys and ids
-HEADER_NAME_BYTES_MAX = 128  # the client would cut a longer one
+HEADER_NAME_BYTES_MAX = 128  # the client would truncate a longer one
 HEADER_BYTES_MAX = 64 * 1024  # all headers share one frame, which has 128 KiB by default
 FIRST_PREFETCH = 64  # before any size is known; one round of tasks
 DELIVERY_LIMIT = 20  # the default of a quorum queue since RabbitMQ 4; a client cannot ask for it

@@ -185,7 +185,7 @@ class TaskTarget(_Function):
         self._has_seen_disk |= bool(disks)
         if not (self._has_seen_disk or has_agent):
             raise NotNow(f"no member has a data directory, and no agent offers the task {self._end.name!r}")
-        # Behind a cut the task could not be found by a node that gets the message again.
+        # Behind a partition the task could not be found by a node that gets the message again.
         silent = [each.name for each in disks if each.state == "down" and each.cause == "timeout"]
         if len(silent) > sum(each.is_present for each in disks):
             raise NotNow(

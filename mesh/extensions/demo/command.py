@@ -98,7 +98,7 @@ async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
     await reporter.step("all three read the same, and their digests are equal", lambda: _agree(all_nodes, shared))
 
     reporter.chapter("cut", "ann is cut off from ben and cal: each refuses the other's links.")
-    await reporter.step("the links are cut", lambda: _cut([ann], [ben, cal]))
+    await reporter.step("the links are cut", lambda: _partition([ann], [ben, cal]))
     await reporter.step("each side reports the other as gone", lambda: _seen_down([ann], [ben, cal]))
     await reporter.step("both sides go on writing, also to the same keys", lambda: _write_apart(ann, ben, cal))
     await reporter.step("and do not see each other's writes: the cut is real", lambda: _apart(ann, ben, cal))
@@ -198,7 +198,7 @@ async def _agree(nodes: Sequence[NodeProcess], wanted: dict[str, Any]) -> None:
     await _until(f"all read {wanted}, with one digest", holds, lambda: _values(nodes))
 
 
-async def _cut(one: Sequence[NodeProcess], other: Sequence[NodeProcess]) -> None:
+async def _partition(one: Sequence[NodeProcess], other: Sequence[NodeProcess]) -> None:
     for here, there in ((one, other), (other, one)):
         for node in here:
             await node.ask("cut", nodes=[each.id for each in there])

@@ -91,7 +91,7 @@ class Playground:
         topic = TOPICS[number % len(TOPICS)]
         client = AsyncClient(self.locate())
         nodes = self.running()
-        writer = nodes[number % len(nodes)]  # a cut thus leaves conflicts
+        writer = nodes[number % len(nodes)]  # a partition thus leaves conflicts
         await writer.ask("incr", key="visits")
         await writer.ask("put", key="headline", value=f"{writer.name} on {topic}")
         await client.ask("add", key="topics", value=topic)

@@ -505,8 +505,8 @@ class Records:
             answers = await self._client.poll(asked, question, has_majority, with_grace=True)
             stored = _have_stored(answers)
             may_have_stored.update(keeper for keeper in asked if keeper in stored or keeper not in answers)
-            # A single copy beyond a cut is enough: it cannot be withdrawn, and repair spreads it to the other keepers.
-            # That may have happened by the time that its keeper is back.
+            # A single copy beyond a partition is enough: it cannot be withdrawn, and repair spreads it to the other
+            # keepers. That may have happened by the time that its keeper is back.
             for keeper in may_have_stored:
                 if answers.get(keeper, NOT_SENT) is NOT_SENT or not self.members.is_present(keeper):
                     may_have_spread = True

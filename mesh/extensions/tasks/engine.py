@@ -326,7 +326,7 @@ class Engine(Reasons):
     def _registry_for(self, submission: Submission) -> KeyRegistry | None:
         """Return the registry for the key of an exclusive task, in a mesh with consensus.
 
-        Without it, one key that is submitted on both sides of a cut gives two tasks.
+        Without it, one key that is submitted on both sides of a partition gives two tasks.
         """
         if submission.key is None:
             return None
@@ -390,7 +390,7 @@ class Engine(Reasons):
         return [self.store.records.members.name(member) for member in self._context.members.older()]
 
     def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
-        """Return whether a majority of these members may hold a record behind a cut."""
+        """Return whether a majority of these members may hold a record behind a partition."""
         members = self.store.records.members
         for keeper in members.missing(Config(keepers)):
             if members.is_retired(keeper):

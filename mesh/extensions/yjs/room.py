@@ -172,7 +172,7 @@ class Room:
     def _fits(self, update: bytes) -> bool:
         if self._log.size + len(update) <= self._bytes_max:
             return True
-        # Deleting must be possible in a full room, also in one that grew on both sides of a cut.
+        # Deleting must be possible in a full room, also in one that grew on both sides of a partition.
         bytes_max = self._bytes_max if has_insertions(update) else 4 * self._bytes_max
         return len(self._document.update_since()) + len(update) <= bytes_max
 

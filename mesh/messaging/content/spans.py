@@ -236,7 +236,7 @@ class Spans:
 
 
 def error_text(text: str) -> str:
-    """Cut the text of an error before it quotes a refused value, since an argument or a result may be a secret."""
+    """Truncate the text of an error before it quotes a refused value, since an argument or a result may be a secret."""
     found = _BEFORE_QUOTE.search(text, 0, TEXT_CHARS_MAX)
     return text[: found.end() if found else TEXT_CHARS_MAX]
 

@@ -36,7 +36,7 @@ PROBE_MS = 20_000
 SETTLE_S = 1.0  # until all nodes know each other and their agents
 DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 CANCEL_S = 0.5  # far longer than a cancel takes to reach the task
-OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
+OUTAGE_S = 180.0  # of a partition or a freeze: the others take over, and a node that is cut off continues too
 UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test once it was open for this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
 
@@ -139,7 +139,7 @@ def survives(
                     "a random number or its node"
                 )
             for error, skipped in outcome.errors:
-                # The next attempt may hide this. In a cut or a freeze, code outside of steps may rightly fail.
+                # The next attempt may hide this. In a partition or a freeze, code outside of steps may rightly fail.
                 if fault == "kill" and skipped and not outcome.is_uncertain and error not in dict(baseline.errors):
                     raise Violated(f"{case} took another path on replay: it raised {error} before {skipped[0]!r}")
     for number in range(len(baseline.points)) if baseline.has_undos else ():
@@ -433,7 +433,7 @@ class _Trial:
                     f"replace that call in the test. The task ended with {result}"
                 )
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
-            # In a cut, both sides may run a step, and pass different results on.
+            # In a partition, both sides may run a step, and pass different results on.
             varying = observer.varying if fault == "kill" else []
             return _TrialOutcome(
                 status.state, result, points, observer.is_uncertain, skipped, varying, observer.errors, has_undos

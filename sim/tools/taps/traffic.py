@@ -41,10 +41,10 @@ PIPELINED_MAX: Final = 100
 def preview(data: bytes) -> str:
     """Return the start of ``data`` as text, or as a bytes literal if it is binary."""
     text = data[:VALUE_CHARS_MAX].decode(errors="replace")
-    is_cut = len(data) >= VALUE_CHARS_MAX
-    if CONTROL.search(text[:-1] if is_cut else text):
+    is_truncated = len(data) >= VALUE_CHARS_MAX
+    if CONTROL.search(text[:-1] if is_truncated else text):
         return repr(data[:BINARY_BYTES_MAX]) + ("…" if len(data) > BINARY_BYTES_MAX else "")
-    return text + "…" if is_cut else text
+    return text + "…" if is_truncated else text
 
 
 @dataclass(slots=True)

@@ -57,8 +57,8 @@ class Filters:
 
     @property
     def requests(self) -> list[dict[str, Any]]:
-        """The fields of one "task-list" for each state. A node cannot filter by version, so it must not cut the list
-        before that."""
+        """The fields of one "task-list" for each state. A node cannot filter by version, so it must not truncate the
+        list before that."""
         limit = self.limit if self.version is None else None
         fields: dict[str, Any]
         fields = {"name": self.name, "namespace": self.namespace, "since_ms": self.since_ms, "limit": limit}

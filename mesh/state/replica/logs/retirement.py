@@ -132,7 +132,7 @@ def tend_as_reader(state: SpaceState) -> Actions:
             for log in logs:
                 end = state.doc.retired[log.actor]
                 yield from report_refused(state, log.slot.origin, end + 1, log.head.seq)
-                yield from cut(state, log, end, f"this log was retired at {end}")
+                yield from truncate(state, log, end, f"this log was retired at {end}")
                 yield Feed(Held(log.slot, 0, log.head, None, 0))
         yield Rebuild()
 
@@ -152,7 +152,7 @@ def check_own_log(state: SpaceState) -> Actions:
         last = state.doc.end_of(log.actor)
         if last is not None and log.head.seq > last:
             truncated.append(log)
-            yield from cut(state, log, last, f"this log was retired at {last}")
+            yield from truncate(state, log, last, f"this log was retired at {last}")
     yield from own_log.on_closed(state, f"it was retired at {end}")
     for log in truncated:
         yield Feed(Held(log.slot, 0, log.head, None, 0))  # peers that have accepted the rest send it again
@@ -161,7 +161,7 @@ def check_own_log(state: SpaceState) -> Actions:
             state.doc.retire(*beyond)
 
 
-def cut(state: SpaceState, log: Log, end: int, reason: str) -> Actions:
+def truncate(state: SpaceState, log: Log, end: int, reason: str) -> Actions:
     """Truncate ``log`` after ``end``. Own frames are kept as rejected writes, with ``reason``."""
     head = log.head_before(state.disk, end + 1)
     if log.slot.origin.node == state.node:

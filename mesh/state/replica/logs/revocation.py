@@ -58,7 +58,7 @@ def review(state: SpaceState) -> Actions:
         if log.head.seq > end:
             try:
                 yield from retirement.report_refused(state, log.slot.origin, end + 1, log.head.seq)
-                yield from retirement.cut(state, log, end, ENDED)
+                yield from retirement.truncate(state, log, end, ENDED)
             except StorageFault:
                 is_unreadable = True
                 continue

@@ -66,7 +66,7 @@ class BlobWorkload:
 
     # -- calls -------------------------------------------------------------------------------------------------------
 
-    def call(self, *, is_cut: bool = False) -> None:
+    def call(self, *, is_partitioned: bool = False) -> None:
         """Put new data, put some again and delete some, at the same time on random nodes."""
         chosen = self.rng.sample(self.blobs, min(CALLS // 2, len(self.blobs)))
         new = [ExpectedBlob(self.rng.randbytes(self.rng.choice(SIZES))) for _ in range(CALLS - len(chosen))]
@@ -75,11 +75,11 @@ class BlobWorkload:
         for blob in chosen + new:
             node = self.rng.choice(self.running)
             is_delete = blob.state == "stored" and self.rng.random() < 0.6
-            work = self._delete(node, blob) if is_delete else self._put(node, blob, is_cut)
+            work = self._delete(node, blob) if is_delete else self._put(node, blob, is_partitioned)
             calls.append(self.world.start_in(node, work))
         self.world.run_until(lambda: all(call.done() for call in calls), within=120.0)
 
-    async def _put(self, node: SimNode[Any], blob: ExpectedBlob, is_cut: bool) -> None:
+    async def _put(self, node: SimNode[Any], blob: ExpectedBlob, is_partitioned: bool) -> None:
         copies = self.rng.choice((2, 2, 3))
         keep = self.rng.choice((None, None, 40.0, 4000.0))
         began = self.world.now
@@ -88,7 +88,7 @@ class BlobWorkload:
         try:
             ref = await node.node.blobs.put(blob.data, copies, keep=keep)
         except MeshError:
-            if not is_cut:
+            if not is_partitioned:
                 raise
             blob.state = "unknown"
             blob.copies = copies
@@ -102,7 +102,7 @@ class BlobWorkload:
             blob.until = until
             blob.state = "stored"
         blob.may_outlast |= was == "unknown" and not is_new
-        if was == "deleted" and is_cut and self.has_wrong_clocks:
+        if was == "deleted" and is_partitioned and self.has_wrong_clocks:
             blob.state = "unknown"  # only the clocks order a put and a tombstone that it cannot reach
         self.world.sometimes(was == "deleted", "a deleted blob is put again")
 
@@ -125,12 +125,12 @@ class BlobWorkload:
         self.call()
         victim.restart()
 
-    def cut(self) -> None:
+    def partition(self) -> None:
         """Both sides of a partition put and delete."""
         nodes = self.rng.sample(self.running, len(self.running))
         with self.world.partition(nodes[:2], nodes[2:]):
             self.world.run_for(self.rng.choice((1.0, 8.0, 20.0)))
-            self.call(is_cut=True)
+            self.call(is_partitioned=True)
 
     def stop(self) -> None:
         """Most nodes stop cleanly, at once or with short pauses. One with enough free space stays."""
@@ -264,7 +264,7 @@ def blobs(world: World) -> None:
     workload.call()
     faults: list[Callable[[], None]] = [
         workload.kill,
-        workload.cut,
+        workload.partition,
         workload.stop,
         workload.rot,
         workload.full_disk,

@@ -24,7 +24,7 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-PROGRESS_S = 30.0  # links that a cut has closed must be dialled again
+PROGRESS_S = 30.0  # links that a partition has closed must be dialled again
 ROUNDS = 3
 CHAOS_S = 8.0
 
@@ -146,7 +146,7 @@ def _without_majority(voters: CheckedGroup, member: SimNode[Any]) -> None:
 
 @scenario(nodes=4, seeds=range(10))
 def consensus(world: World) -> None:
-    """Keys stay linearizable and a lock has one holder under crashes, cuts, freezes, wrong clocks, lost disks and
+    """Keys stay linearizable and a lock has one holder under crashes, partitions, freezes, wrong clocks, lost disks and
     changes of the voters. A connected majority makes progress, and a minority makes none."""
     voters = CheckedGroup(world)
     rng = world.seed.stream("consensus")

@@ -200,8 +200,8 @@ def quota_retired(world: World) -> None:
     dead_id = dead.node.id
     dead.kill()
     load.forget(dead)
-    cut = rng.randint(1, 4)
-    with world.partition(others[:cut], others[cut:]):
+    side_size = rng.randint(1, 4)
+    with world.partition(others[:side_size], others[side_size:]):
         world.run_for(rng.choice((0.0, 1.0, 8.0)))
         for node in rng.sample(others, rng.randint(1, 5)):
             node.node.retire(dead_id)
@@ -230,22 +230,22 @@ def quota_retired(world: World) -> None:
 
 @scenario(nodes=4, seeds=range(20))
 def quota_retired_too_early(world: World) -> None:
-    """Nodes that still run behind a cut are retired. The limits may be exceeded, but the nodes report that, and
+    """Nodes that still run behind a partition are retired. The limits may be exceeded, but the nodes report that, and
     after the heal the limits are exact again."""
     world.run_until(everybody_sees_everybody, within=10.0)
     rng = world.seed.stream("story")
     load = QuotaLoad(world, rng.choice((40, 100, 400)), is_checked=False)
     world.run_for(1.0 + rng.random() * 3.0)
     nodes = rng.sample(list(world.nodes), 4)
-    cut = rng.randint(1, 2)
-    isolated = nodes[:cut]
-    others = nodes[cut:]
+    side_size = rng.randint(1, 2)
+    isolated = nodes[:side_size]
+    others = nodes[side_size:]
     for node in isolated:  # so that each has rights to reclaim
         node.node.namespace("team").quota("units").grant(20)
         load.granted += 20
     world.run_for(0.1)
     with world.partition(isolated, others):
-        for node in rng.sample(isolated, rng.randint(1, cut)):
+        for node in rng.sample(isolated, rng.randint(1, side_size)):
             rng.choice(others).node.retire(node.node.id)
         world.run_for(10.0 + rng.random() * 20.0)
     world.run_until(everybody_sees_everybody, within=30.0)
