@@ -20,7 +20,7 @@ from mesh import Node
 from mesh.transport.identity import NodeId
 
 ROOT = Path(__file__).parents[2]
-LETTERS = 10_000  # durable messages in a round
+MESSAGES = 10_000  # durable messages in a round
 WAITING = 512  # concurrent senders
 FLOOD = 300_000  # messages for the slow reader
 SLOW_S = 0.0005  # the slow reader's time for each message
@@ -50,7 +50,7 @@ async def serve(address: str, data: str) -> None:
 
 async def write(node: Node, to: NodeId) -> tuple[float, float]:
     """Return the rates at which durable messages are stored here, and handled by the receiver."""
-    numbers = iter(range(LETTERS))
+    numbers = iter(range(MESSAGES))
 
     async def worker() -> None:
         for number in numbers:
@@ -61,9 +61,9 @@ async def write(node: Node, to: NodeId) -> tuple[float, float]:
     await asyncio.gather(*(worker() for _ in range(WAITING)))
     stored = time.perf_counter() - began
     async with asyncio.timeout(60):
-        while node.counter("letters").value < before + LETTERS:  # noqa: ASYNC110 - watching would cost
+        while node.counter("letters").value < before + MESSAGES:  # noqa: ASYNC110 - watching would cost
             await asyncio.sleep(0.002)
-    return LETTERS / stored, LETTERS / (time.perf_counter() - began)
+    return MESSAGES / stored, MESSAGES / (time.perf_counter() - began)
 
 
 async def flood(node: Node, other: asyncio.subprocess.Process) -> dict[str, Any]:
@@ -109,7 +109,7 @@ async def main() -> None:
     account = (
         f"the flood: {FLOOD:,} sent = {report['read']:,} read + {report['dropped']:,} dropped and counted, exactly"
     )
-    show("letters", lines, [f"{WAITING} at a time; medians of {len(stored)} rounds of {LETTERS:,}", account])
+    show("letters", lines, [f"{WAITING} at a time; medians of {len(stored)} rounds of {MESSAGES:,}", account])
 
 
 if __name__ == "__main__":

@@ -61,7 +61,7 @@ class TopicReader:
             )
 
 
-class Letters:
+class DurableMessages:
     """Sends durable messages between the nodes of a world. The handler counts each in a space of its node.
 
     A message's name is ``PREFIX-NUMBER``, where the prefix identifies one process of one sender. Messages with one

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from sim.checkers.messages import Letters
+from sim.checkers.messages import DurableMessages
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
 AWAY_S = 1800.0
-LETTERS = 200
+MESSAGES = 200
 TTL_S = 60.0
 SETTLE_WITHIN_S = 120.0
 
@@ -19,14 +19,14 @@ def away(world: World) -> None:
     and arrive only if they are redelivered."""
     world.run_until(everybody_sees_everybody, within=10.0)
     sender, receiver = world.nodes
-    checker = Letters(world)
+    checker = DurableMessages(world)
     to = receiver.node.id
     rng = world.seed.stream("story")
     checker.listen(sender)
     receiver.crash("kept")
     expiring: list[str] = []
     for part in range(4):
-        for number in range(LETTERS // 4):
+        for number in range(MESSAGES // 4):
             name = f"{sender.name}-{part}-{number}"
             ttl = TTL_S * (0.5 + rng.random()) if number % 5 == 0 else None
             if ttl:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from sim.checkers.messages import Letters
+from sim.checkers.messages import DurableMessages
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
@@ -19,7 +19,7 @@ def letters(world: World) -> None:
     """Under crashes and partitions, each durable message takes effect exactly once and in order, or expires and
     becomes a dead letter."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    checker = Letters(world)
+    checker = DurableMessages(world)
     ids = {member.name: member.node.id for member in world.nodes}
     is_over = False
 

@@ -6,8 +6,8 @@ registered with another timeout. An exception ends only the handler that raised 
 
 When too many handlers of its kind run, a request is answered "busy", and a message waits (``backlog.py``).
 
-In this module, ``about`` is the encoded metadata of a message (``content/metadata.py``), and ``letter`` is the id of a
-durable message. A *slot* is an idempotency key together with its sender and handler. A request without a name is a
+In this module, ``about`` is the encoded metadata of a message (``content/metadata.py``), and ``durable_id`` is the id
+of a durable message. A *slot* is an idempotency key together with its sender and handler. A request without a name is a
 message whose sender waits for an acknowledgement.
 """
 
@@ -361,12 +361,12 @@ class Handlers:
         if fault is not None and fault.error != BUSY:  # BUSY marks a duplicate that is still being handled
             self._drop(DROPPED[fault.error])
 
-    async def take(self, peer: NodeId, body: bytes, about: bytes, letter: str = "") -> HandlerFault | None:
-        """Run the message handlers for one message. ``letter`` is its id if it is durable.
+    async def take(self, peer: NodeId, body: bytes, about: bytes, durable_id: str = "") -> HandlerFault | None:
+        """Run the message handlers for one message. ``durable_id`` is its id if it is durable.
 
         Returns None if they succeed, or have succeeded under the same idempotency key. Otherwise returns the fault.
         """
-        if letter and (denial := self._registry.denial(peer, "")):
+        if durable_id and (denial := self._registry.denial(peer, "")):
             return HandlerFault(DENIED, str(denial))
         if not self._registry.on_message:
             return HandlerFault(NO_HANDLER, "")
@@ -374,10 +374,10 @@ class Handlers:
             context = read_about(about)
         except ValueRefused as error:
             return fault_of(error, f"a message of {peer.short}", NOTHING)
-        if (letter or context.key) and (broken := self._answers.fault) is not None:
+        if (durable_id or context.key) and (broken := self._answers.fault) is not None:
             return HandlerFault(DISK, f"it did not run, because the message could not be recorded: {broken}")
         if not context.key:
-            return await self._run_message_handlers(peer, body, context, letter)
+            return await self._run_message_handlers(peer, body, context, durable_id)
         slot: Slot = (peer, "", context.key)
         if self.once.is_under_way(slot):
             return HandlerFault(BUSY, "a message with the same key is being handled")
@@ -385,14 +385,14 @@ class Handlers:
             return None
         self.once.begin(slot)
         try:
-            if (fault := await self._run_message_handlers(peer, body, context, letter)) is None:
+            if (fault := await self._run_message_handlers(peer, body, context, durable_id)) is None:
                 self._answers.keep(slot, NONE, _ignore_commit)
             return fault
         finally:
             self.once.end(slot)
 
     async def _run_message_handlers(
-        self, peer: NodeId, body: bytes, context: Context, letter: str = "", until: float = inf
+        self, peer: NodeId, body: bytes, context: Context, durable_id: str = "", until: float = inf
     ) -> HandlerFault | None:
         """Pass a message to each handler whose annotation fits its body, one after the other, until the loop time
         ``until``. Return the first failure, or the type error if no annotation fits.
@@ -402,9 +402,9 @@ class Handlers:
         if not self._begun.is_set():
             await self._begun.wait()
         if self._registry.taps:
-            self._registry.taps(Message(body, peer, letter, context))
-        retried_id, succeeded = self._partly.pop(peer, ("", [])) if letter else ("", [])
-        if retried_id != letter:
+            self._registry.taps(Message(body, peer, durable_id, context))
+        retried_id, succeeded = self._partly.pop(peer, ("", [])) if durable_id else ("", [])
+        if retried_id != durable_id:
             succeeded = []
         fault: HandlerFault | None = None
         misfit: BodyRefused | None = None
@@ -415,7 +415,7 @@ class Handlers:
                 continue
             span = None
             try:
-                message = Message(handler.wanted.read(body), peer, letter, context, self._registry.caller(peer))
+                message = Message(handler.wanted.read(body), peer, durable_id, context, self._registry.caller(peer))
                 limit = handler.timeout or self.handler_s
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
@@ -431,10 +431,10 @@ class Handlers:
                 succeeded.append(handler)
         if fault is None and misfit is not None and not succeeded:
             return fault_of(misfit, f"a message of {peer.short}", context)
-        if fault is not None and letter and succeeded:
+        if fault is not None and durable_id and succeeded:
             if len(self._partly) >= PARTLY_MAX:
                 del self._partly[next(iter(self._partly))]
-            self._partly[peer] = letter, succeeded
+            self._partly[peer] = durable_id, succeeded
             self._answers.commit_writes(lost=partial(self._forget_partly, peer))
         return fault
 

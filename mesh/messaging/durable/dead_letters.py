@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
-from mesh.messaging.durable.message import DEAD, DeadLetter, Letter, decode_body, decode_letter, number_bytes
+from mesh.messaging.durable.message import DEAD, DeadLetter, DurableMessage, decode_body, decode_message, number_bytes
 from mesh.protocol.facts import Fact, MessageDeadLettered
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing
@@ -27,67 +27,69 @@ class DeadLetterQueue:
         self._config = config
         self._emit = emit
         self._drop = drop
-        self._letters: dict[str, Letter] = {}  # by id, the oldest first
+        self._messages: dict[str, DurableMessage] = {}  # by id, the oldest first
         self._bytes = 0
 
     def fill(self) -> tuple[int, int]:
         """The number of dead letters, and its limit."""
-        return len(self._letters), self._config.dead_max
+        return len(self._messages), self._config.dead_max
 
     def load(self) -> int:
         """Load the dead letters from disk, and return their highest position. Raises ``StorageFault``."""
         for _, raw in self._storage.scan(DEAD, b""):
-            self.keep(decode_letter(raw))
-        return max((letter.position for letter in self._letters.values()), default=0)
+            self.keep(decode_message(raw))
+        return max((message.position for message in self._messages.values()), default=0)
 
     def all(self) -> list[DeadLetter]:
         return [
-            DeadLetter(letter.id, NodeId(letter.to), decode_body(letter.body), letter.reason, letter.tries, letter.made)
-            for letter in self._letters.values()
+            DeadLetter(
+                message.id, NodeId(message.to), decode_body(message.body), message.reason, message.tries, message.made
+            )
+            for message in self._messages.values()
         ]
 
-    def add(self, letters: Sequence[Letter], reason: str) -> None:
-        """Move ``letters`` here from the outbox on disk, and report each of them."""
-        for start in range(0, len(letters), BATCH_MAX):
-            batch = letters[start : start + BATCH_MAX]
+    def add(self, messages: Sequence[DurableMessage], reason: str) -> None:
+        """Move ``messages`` here from the outbox on disk, and report each of them."""
+        for start in range(0, len(messages), BATCH_MAX):
+            batch = messages[start : start + BATCH_MAX]
             deletes: list[KeyRange] = []
-            for letter in batch:
-                letter.reason = reason[:1000]
-                deletes += [letter.key_range, *self._evict_for(letter)]
-                self.keep(letter)
-            # A commit applies its deletes first, so a letter that this batch has evicted must not be among its puts.
-            kept = [letter for letter in batch if letter.id in self._letters]
-            puts = [(DEAD, number_bytes(letter.position), letter.encode()) for letter in kept]
+            for message in batch:
+                message.reason = reason[:1000]
+                deletes += [message.key_range, *self._evict_for(message)]
+                self.keep(message)
+            # A commit applies its deletes first, so a message that this batch has evicted must not be among its puts.
+            kept = [message for message in batch if message.id in self._messages]
+            puts = [(DEAD, number_bytes(message.position), message.encode()) for message in kept]
             self._journal.append(puts, deletes, saved=nothing)
             self._drop(DropReason.DEAD_LETTER, len(batch))
-            for letter in batch:
-                self._emit(MessageDeadLettered(letter.id, NodeId(letter.to), letter.reason))
+            for message in batch:
+                self._emit(MessageDeadLettered(message.id, NodeId(message.to), message.reason))
 
-    def _evict_for(self, letter: Letter) -> list[KeyRange]:
-        """Drop the oldest dead letters until ``letter`` fits, and return the ranges that delete them from disk."""
-        bytes_max = self._config.outbox_bytes_max - letter.size
+    def _evict_for(self, message: DurableMessage) -> list[KeyRange]:
+        """Drop the oldest dead letters until ``message`` fits, and return the ranges that delete them from disk."""
+        bytes_max = self._config.outbox_bytes_max - message.size
         deletes = []
-        while len(self._letters) >= self._config.dead_max or (self._letters and self._bytes > bytes_max):
-            oldest = self.take(next(iter(self._letters)))
+        while len(self._messages) >= self._config.dead_max or (self._messages and self._bytes > bytes_max):
+            oldest = self.take(next(iter(self._messages)))
             assert oldest is not None
             deletes.append(dead_range(oldest))
             self._drop(DropReason.DEAD_LETTER_FORGOTTEN)
         return deletes
 
-    def keep(self, letter: Letter) -> None:
-        """Insert ``letter`` in memory only. This undoes ``take``."""
-        self._letters[letter.id] = letter
-        self._bytes += letter.size
+    def keep(self, message: DurableMessage) -> None:
+        """Insert ``message`` in memory only. This undoes ``take``."""
+        self._messages[message.id] = message
+        self._bytes += message.size
 
-    def take(self, letter_id: str) -> Letter | None:
+    def take(self, message_id: str) -> DurableMessage | None:
         """Remove a dead letter from memory, and return it. It stays on disk until its ``dead_range`` is committed."""
-        letter = self._letters.pop(letter_id, None)
-        if letter is not None:
-            self._bytes -= letter.size
-        return letter
+        message = self._messages.pop(message_id, None)
+        if message is not None:
+            self._bytes -= message.size
+        return message
 
 
-def dead_range(letter: Letter) -> KeyRange:
+def dead_range(message: DurableMessage) -> KeyRange:
     """Return the range that deletes a dead letter from disk."""
-    key = number_bytes(letter.position)
+    key = number_bytes(message.position)
     return DEAD, key, key + b"\0"

@@ -4,9 +4,9 @@ A handler's writes to this node's spaces since its last await (up to 255 changes
 record that the message was handled. So these writes take effect exactly once. Other effects may be repeated: if the
 node crashes in the few milliseconds before that commit, the message is delivered again with the same ``id``.
 
-A *letter* is a durable message. A sender draws a random *life* at each start, and numbers its letters within it
-(``message.py``). Letters are handled in order, so the last number of each life is enough to recognise duplicates.
-A *run* is one pass of the sender through its unacknowledged letters. A refusal starts a new one (``outbox.py``).
+A sender draws a random *life* at each start, and numbers its messages within it
+(``message.py``). Messages are handled in order, so the last number of each life is enough to recognise duplicates.
+A *run* is one pass of the sender through its unacknowledged messages. A refusal starts a new one (``outbox.py``).
 """
 
 from __future__ import annotations
@@ -25,32 +25,32 @@ from mesh.messaging.content.handler_tasks import SLICE_NS, HandlerTask, HandlerT
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (
     INBOX,
-    LETTER_EXTRA,
+    MESSAGE_EXTRA,
     NUMBER_BYTES,
     inbox_key,
-    letter_id,
+    message_id,
     number_bytes,
     read_inbox_key,
 )
-from mesh.messaging.durable.outbox import WINDOW_LETTERS
+from mesh.messaging.durable.outbox import WINDOW_MESSAGES
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.state.disk.other_records import Commit
 from mesh.transport.base import MILLISECOND, Env, KeyRange, Storage, StorageFault
 from mesh.transport.identity import NodeId
 
-QUEUE_MAX = 4 * WINDOW_LETTERS  # letters of one sender that wait for the handler; a correct sender stays below it
-BYTES_MAX = 32 << 20  # of the waiting letters of all senders; one sender may use half
-BYTES_LEAST = 512 << 10  # the share that every sender gets, which fits the largest letter
+QUEUE_MAX = 4 * WINDOW_MESSAGES  # messages of one sender that wait for the handler; a correct sender stays below it
+BYTES_MAX = 32 << 20  # of the waiting messages of all senders; one sender may use half
+BYTES_LEAST = 512 << 10  # the share that every sender gets, which fits the largest message
 LIVES_MAX = 16  # lives of one sender for which duplicates are recognised
 ROWS_MAX = 65_536  # the same limit for all senders together
-YIELD_EVERY = 64  # letters that are handled before other tasks may run
+YIELD_EVERY = 64  # messages that are handled before other tasks may run
 WORDS_MAX = 250  # characters of an error's text in a receipt
 
 
 class RunHandler(Protocol):
     """Runs the handler of a message. Returns its failure, or None if the message was handled, now or earlier."""
 
-    async def __call__(self, peer: NodeId, body: bytes, about: bytes, letter: str) -> HandlerFault | None: ...
+    async def __call__(self, peer: NodeId, body: bytes, about: bytes, durable_id: str) -> HandlerFault | None: ...
 
 
 class _Sender:
@@ -73,13 +73,13 @@ class _Sender:
 
     def __init__(self) -> None:
         self.queue: deque[Post] = deque()
-        # The number of the last letter that has reached each stage, by life.
+        # The number of the last message that has reached each stage, by life.
         self.taken: dict[bytes, int] = {}  # accepted into the queue
         self.handled: dict[bytes, int] = {}  # its handler has succeeded
         self.saved: dict[bytes, int] = {}  # that is recorded on disk
         self.current: Post | None = None  # being handled; if this is reset meanwhile, the handler's result is ignored
-        self.run = -1  # the run of the last letter on the present link, or -1
-        self.refused = -1  # the run in which a letter was refused; its further letters are ignored, to keep the order
+        self.run = -1  # the run of the last message on the present link, or -1
+        self.refused = -1  # the run in which a message was refused; its further messages are ignored, to keep the order
         self.refusal: Receipt | None = None  # waits to be sent
         self.unacknowledged: dict[bytes, int] = {}  # the numbers for the next receipts, by life
         self.is_ack_scheduled = False
@@ -87,7 +87,7 @@ class _Sender:
         self.worker: HandlerTask | None = None  # the task that empties the queue
 
     def has_any_until(self, numbers: dict[bytes, int]) -> bool:
-        """Whether a letter up to these numbers, by life, can still be handled before the node stops."""
+        """Whether a message up to these numbers, by life, can still be handled before the node stops."""
         if self.worker is None or self.worker.is_stopping_node:
             return False
         post = self.current or next(iter(self.queue), None)
@@ -114,12 +114,12 @@ class Inbox:
         self._tasks = tasks
         self._run_handler = take
         self._commit = commit  # stores records together with the handler's writes
-        self._variables_of = variables_of  # of the caller of a local letter
+        self._variables_of = variables_of  # of the caller of a local message
         self._senders: dict[NodeId, _Sender] = {}
-        self._held = Shares(BYTES_MAX, BYTES_LEAST)  # the bytes of the waiting letters, by sender
+        self._held = Shares(BYTES_MAX, BYTES_LEAST)  # the bytes of the waiting messages, by sender
         self._rows: dict[tuple[NodeId, bytes], None] = {}  # each remembered sender and life, the oldest first
         self._is_closed = False
-        self.abandoned = 0  # the letters that were waiting or being handled at ``close``
+        self.abandoned = 0  # the messages that were waiting or being handled at ``close``
         self.handles: Handled = {Post: self._on_post}
 
     def fill(self) -> tuple[int, int]:
@@ -131,7 +131,7 @@ class Inbox:
         return self._held.fill()
 
     def load(self) -> None:
-        """Load from disk which letters were already handled. Raises ``StorageFault``."""
+        """Load from disk which messages were already handled. Raises ``StorageFault``."""
         rows = []
         for key, value in self._storage.scan(INBOX, b""):
             peer, life = read_inbox_key(key)
@@ -164,7 +164,7 @@ class Inbox:
         if post.number <= sender.saved.get(post.life, 0):
             self._queue_receipt(peer, sender, post.life)  # the first receipt may have been lost
         elif post.number <= sender.taken.get(post.life, 0):
-            return  # a duplicate of a letter that is queued, being handled or being committed
+            return  # a duplicate of a message that is queued, being handled or being committed
         elif len(sender.queue) >= QUEUE_MAX or not self._held.has_space(peer, size_of(post)):
             self._refuse(peer, sender, post, BUSY, "")
         else:
@@ -180,7 +180,7 @@ class Inbox:
         sender.worker = self._tasks.spawn(work, f"letters of {peer.short}", variables=variables)
 
     def _new_sender(self, peer: NodeId) -> _Sender:
-        """Create the state for ``peer``. At the limit, drop that of an idle sender with no handled letter."""
+        """Create the state for ``peer``. At the limit, drop that of an idle sender with no handled message."""
         if len(self._senders) >= ROWS_MAX:
             for other, state in self._senders.items():
                 if not state.handled and state.worker is None:
@@ -190,7 +190,7 @@ class Inbox:
         return sender
 
     async def _work(self, peer: NodeId, sender: _Sender) -> None:
-        """Handle the queue. Letters share a task, and so a commit, for as long as they can share a context."""
+        """Handle the queue. Messages share a task, and so a commit, for as long as they can share a context."""
         variables = copy_context()
         try:
             count = 0
@@ -215,10 +215,10 @@ class Inbox:
     async def _handle(self, peer: NodeId, sender: _Sender, post: Post) -> None:
         sender.current = post
         try:
-            fault = await self._run_handler(peer, post.body, post.about, letter_id(post.life, post.number))
+            fault = await self._run_handler(peer, post.body, post.about, message_id(post.life, post.number))
         except asyncio.CancelledError:
             task = asyncio.current_task()
-            # ``_on_lost`` cancels only the present letter, and resets ``current`` first. Any other cancellation is
+            # ``_on_lost`` cancels only the present message, and resets ``current`` first. Any other cancellation is
             # meant for the whole task.
             if sender.current is post or task is None or task.uncancel():
                 raise
@@ -228,7 +228,7 @@ class Inbox:
         if fault is None:
             self._commit_handled(peer, sender, post)
         else:
-            # A failure of this node's disk is not the letter's fault. As BUSY, it does not count as one of its tries.
+            # A failure of this node's disk is not the message's fault. As BUSY, it does not count as one of its tries.
             error = BUSY if fault.error == DISK else fault.error
             self._refuse(peer, sender, post, error, fault.words)
 
@@ -240,7 +240,7 @@ class Inbox:
         # Refuse the latest run, and not that of ``post``: a new one may have begun while the handler ran.
         sender.refused = sender.run
         if sender.run < 0:
-            return  # the link is new, so the sender starts from its first letter anyway
+            return  # the link is new, so the sender starts from its first message anyway
         known = sender.refusal
         if known is None or known.life != post.life or known.number >= post.number:
             sender.refusal = Receipt(post.life, post.number, sender.run, error, words[:WORDS_MAX])
@@ -286,14 +286,14 @@ class Inbox:
     def _on_lost(self, peer: NodeId, sender: _Sender, post: Post, fault: StorageFault) -> None:
         """The commit has failed, which rolled back the handler's writes. So ``post`` must be handled again."""
         sender.handled = dict(sender.saved)
-        # A later letter must not take effect before that, so cancel the one that is being handled.
+        # A later message must not take effect before that, so cancel the one that is being handled.
         if sender.current is not None and sender.worker is not None:
             sender.current = None
             sender.worker.cancel()
         self._refuse(peer, sender, post, BUSY, str(fault))
 
     def _queue_receipt(self, peer: NodeId, sender: _Sender, life: bytes) -> None:
-        """Acknowledge in the next turn of the loop, so that one receipt covers all letters of a commit."""
+        """Acknowledge in the next turn of the loop, so that one receipt covers all messages of a commit."""
         sender.unacknowledged[life] = sender.saved[life]
         self._acknowledge_soon(peer, sender)
 
@@ -308,30 +308,30 @@ class Inbox:
         sender.unacknowledged = {}
         for life, number in numbers.items():
             self._out.send_soon(peer, Receipt(life, number, 0, "", ""))
-        # The sender counts a failure only against its first letter, so all earlier ones are acknowledged before.
+        # The sender counts a failure only against its first message, so all earlier ones are acknowledged before.
         if sender.refusal is not None and sender.saved == sender.handled:
             refusal = sender.refusal
             sender.refusal = None
             self._out.send_soon(peer, refusal)
 
-    def settle(self, letter: str) -> None:
-        """Count ``letter`` as handled, because its handler is stopping the node.
+    def settle(self, durable_id: str) -> None:
+        """Count ``durable_id`` as handled, because its handler is stopping the node.
 
         Otherwise it would be delivered again after each start, and stop the node each time.
         """
         for peer, sender in self._senders.items():
             post = sender.current
-            if post is not None and letter_id(post.life, post.number) == letter:
+            if post is not None and message_id(post.life, post.number) == durable_id:
                 sender.current = None
                 self._commit_handled(peer, sender, post)
 
     def admitted(self) -> Callable[[], bool]:
-        """Return a function that checks whether any of the letters that are here now is still to be handled."""
+        """Return a function that checks whether any of the messages that are here now is still to be handled."""
         taken = [(sender, dict(sender.taken)) for sender in self._senders.values() if sender.worker is not None]
         return lambda: any(sender.has_any_until(numbers) for sender, numbers in taken)
 
     def close(self) -> None:
-        """Stop handling letters. The senders repeat those that are not acknowledged."""
+        """Stop handling messages. The senders repeat those that are not acknowledged."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -344,4 +344,4 @@ class Inbox:
 
 def size_of(post: Post) -> int:
     """Return the memory that ``post`` takes while it waits, in bytes."""
-    return len(post.body) + len(post.about) + LETTER_EXTRA
+    return len(post.body) + len(post.about) + MESSAGE_EXTRA

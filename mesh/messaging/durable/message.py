@@ -1,14 +1,14 @@
-"""The identity of a durable message, and its records on disk. As in "dead letter", the code calls it a *letter*.
+"""The identity of a durable message, and its records on disk.
 
     table    key                               value
-    outbox   receiver (32 bytes), position     a letter that is not acknowledged
-    dead     position                          a letter that was given up
+    outbox   receiver (32 bytes), position     a message that is not acknowledged
+    dead     position                          a message that was given up
     inbox    sender (32 bytes), life, 0 or 1   the last number that was handled, and the wall time in milliseconds
 
 The inbox writes its two rows alternately, so that a torn write leaves the previous number intact.
 
 A *life* is 8 random bytes that the sender draws at each start, and numbers rise within a life. So (sender, life,
-number) never identifies two letters, even if the sender is restored from an old backup.
+number) never identifies two messages, even if the sender is restored from an old backup.
 
 """
 
@@ -31,10 +31,10 @@ DEAD = "dead"
 INBOX = "inbox"
 LIFE_BYTES = 8
 NUMBER_BYTES = 8
-LETTER_EXTRA = 256  # bytes of memory that a letter takes beside its body and metadata
+MESSAGE_EXTRA = 256  # bytes of memory that a message takes beside its body and metadata
 
 
-class Letter(msgspec.Struct, array_like=True):
+class DurableMessage(msgspec.Struct, array_like=True):
     """A durable message as its sender stores it. Times are wall-clock milliseconds."""
 
     to: bytes
@@ -52,16 +52,16 @@ class Letter(msgspec.Struct, array_like=True):
     @property
     def id(self) -> str:
         """The id that users see, and pass to ``redeliver``."""
-        return letter_id(self.life, self.number)
+        return message_id(self.life, self.number)
 
     @property
     def size(self) -> int:
         """The bytes that count towards the limit of the outbox."""
-        return len(self.body) + len(self.about) + LETTER_EXTRA
+        return len(self.body) + len(self.about) + MESSAGE_EXTRA
 
     @property
     def key(self) -> bytes:
-        """Its key in the outbox. The letters to one receiver are adjacent, and in order."""
+        """Its key in the outbox. The messages to one receiver are adjacent, and in order."""
         return self.to + number_bytes(self.position)
 
     @property
@@ -73,8 +73,8 @@ class Letter(msgspec.Struct, array_like=True):
         return _encode(self)
 
 
-class LocalLetter(Letter, dict=True):
-    """A letter that a node has sent to itself since its start."""
+class LocalMessage(DurableMessage, dict=True):
+    """A message that a node has sent to itself since its start."""
 
     if TYPE_CHECKING:  # a field would be stored
         variables: Context | None = None  # of its caller
@@ -106,11 +106,11 @@ class DeadLetter:
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Letter).decode
+_decode = msgspec.msgpack.Decoder(DurableMessage).decode
 
 
-def decode_letter(raw: bytes) -> Letter:
-    """Decode the result of ``Letter.encode``. The storage has already verified its checksum."""
+def decode_message(raw: bytes) -> DurableMessage:
+    """Decode the result of ``DurableMessage.encode``. The storage has already verified its checksum."""
     return _decode(raw)
 
 
@@ -122,7 +122,7 @@ def decode_body(body: bytes) -> object:
         return body
 
 
-def letter_id(life: bytes, number: int) -> str:
+def message_id(life: bytes, number: int) -> str:
     return f"{life.hex()}-{number}"
 
 

@@ -1,10 +1,10 @@
 """Sends durable messages: stores them on disk, and repeats them until they are handled or expire.
 
-A *letter* is a durable message, and a *life* is the random id of one start of its sender (``message.py``).
+A *life* is the random id of one start of its sender (``message.py``).
 
-The letters to one receiver are handled strictly in order, so a letter whose handler fails blocks the later ones until
-it succeeds or becomes a dead letter. The protocol is go-back-N: a window of letters is in flight, and receipts are
-cumulative. After a refusal or a lost link, a new *run* starts from the first unacknowledged letter.
+The messages to one receiver are handled strictly in order, so a message whose handler fails blocks the later ones until
+it succeeds or becomes a dead letter. The protocol is go-back-N: a window of messages is in flight, and receipts are
+cumulative. After a refusal or a lost link, a new *run* starts from the first unacknowledged message.
 
 The pause after a refusal has full jitter (Brooker 2015, "Exponential backoff and jitter").
 """
@@ -35,11 +35,11 @@ from mesh.messaging.durable.dead_letters import DeadLetterQueue, dead_range
 from mesh.messaging.durable.message import (
     LIFE_BYTES,
     OUTBOX,
-    Letter,
-    LocalLetter,
+    DurableMessage,
+    LocalMessage,
     PendingLetter,
     decode_body,
-    decode_letter,
+    decode_message,
     number_bytes,
 )
 from mesh.messaging.routing.outgoing import Outgoing
@@ -51,11 +51,13 @@ from mesh.transport.identity import NodeId
 from mesh.transport.tasks import unobserved_context
 from mesh.transport.upkeep import UpkeepCall
 
-WINDOW_LETTERS = 256  # in flight to one receiver, whose queue holds four times as many
+WINDOW_MESSAGES = 256  # in flight to one receiver, whose queue holds four times as many
 WINDOW_BYTES = 1 << 20  # of their bodies
-DELETE_AFTER_NS = 20 * MILLISECOND  # acknowledged letters are deleted in batches; a crash before that only repeats them
-RESEND_S = 3.0  # between repeats of a relayed letter that has no receipt (guess)
-SWEEP_S = 1.0  # between searches for expired letters
+DELETE_AFTER_NS = (
+    20 * MILLISECOND
+)  # acknowledged messages are deleted in batches; a crash before that only repeats them
+RESEND_S = 3.0  # between repeats of a relayed message that has no receipt (guess)
+SWEEP_S = 1.0  # between searches for expired messages
 
 
 class GoneReason(Protocol):
@@ -68,24 +70,24 @@ class GoneReason(Protocol):
 
 
 class Mailbox:
-    """The unacknowledged letters to one receiver."""
+    """The unacknowledged messages to one receiver."""
 
-    __slots__ = ("bytes_sent", "delete_below", "letters", "not_before", "refusals", "run", "runs", "sent", "timer")
+    __slots__ = ("bytes_sent", "delete_below", "messages", "not_before", "refusals", "run", "runs", "sent", "timer")
 
     def __init__(self, runs: Iterator[int]) -> None:
-        self.letters: deque[Letter] = deque()  # the oldest first
+        self.messages: deque[DurableMessage] = deque()  # the oldest first
         # All mailboxes share this counter. A new mailbox thus never repeats a run that the receiver has refused.
         self.runs = runs
         self.run = next(runs)
-        self.sent = 0  # how many of the letters are in flight in this run
+        self.sent = 0  # how many of the messages are in flight in this run
         self.bytes_sent = 0
         self.refusals = 0  # consecutive ones, for the back-off
         self.not_before = 0  # when the back-off ends
         self.timer: Timer | None = None  # for ``not_before``
-        self.delete_below = 0  # the letters below this position wait to be deleted from disk
+        self.delete_below = 0  # the messages below this position wait to be deleted from disk
 
     def restart(self) -> None:
-        """Start a new run from the first letter."""
+        """Start a new run from the first message."""
         self.sent = 0
         self.bytes_sent = 0
         self.run = next(self.runs)
@@ -112,8 +114,8 @@ class Outbox:
         self._rng = env.rng("outbox")
         self._life = env.entropy(LIFE_BYTES)
         self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), ClockHistory())
-        self._number = 0  # of the last letter in this life
-        self.handled = 0  # the letters that their receivers have acknowledged
+        self._number = 0  # of the last message in this life
+        self.handled = 0  # the messages that their receivers have acknowledged
         self._position = 0  # the highest one in use
         # One receiver may hold half of the total, which makes ``outbox_bytes_max`` its limit.
         self._shares = Shares(2 * config.outbox_bytes_max, config.outbox_bytes_max // 64)
@@ -136,23 +138,23 @@ class Outbox:
         return self._shares.fill()
 
     def load(self) -> None:
-        """Load the letters and the dead letters from disk. Raises ``StorageFault``."""
+        """Load the messages and the dead letters from disk. Raises ``StorageFault``."""
         for _, raw in self._storage.scan(OUTBOX, b""):
-            letter = decode_letter(raw)
-            self._shares.take(NodeId(letter.to), letter.size)
-            self._enqueue(letter)
+            message = decode_message(raw)
+            self._shares.take(NodeId(message.to), message.size)
+            self._enqueue(message)
         if self._boxes:
             self._resend_later()
         self._position = max(self._position, self.dead.load())
 
-    def _enqueue(self, letter: Letter) -> None:
-        to = NodeId(letter.to)
+    def _enqueue(self, message: DurableMessage) -> None:
+        to = NodeId(message.to)
         box = self._boxes.get(to)
         if box is None:
             box = self._boxes[to] = Mailbox(self._runs)
-        box.letters.append(letter)
-        self._position = max(self._position, letter.position)
-        if letter.expires and self._sweep_timer is None and not self._is_closed:
+        box.messages.append(message)
+        self._position = max(self._position, message.position)
+        if message.expires and self._sweep_timer is None and not self._is_closed:
             self._sweep_later()
 
     # -- the application's side --------------------------------------------------------------------------------------
@@ -164,26 +166,26 @@ class Outbox:
         """
         now = self._now_ms()
         expires = 0 if ttl_s is None else now + max(1, int(ttl_s * 1000))
-        kind = LocalLetter if to == self._out.me else Letter
-        letter = kind(bytes(to), b"", 0, 0, body, now, expires=expires, about=about, name=name)
-        if isinstance(letter, LocalLetter):
-            letter.variables = unobserved_context()
-        return await self._store(letter, [])
+        kind = LocalMessage if to == self._out.me else DurableMessage
+        message = kind(bytes(to), b"", 0, 0, body, now, expires=expires, about=about, name=name)
+        if isinstance(message, LocalMessage):
+            message.variables = unobserved_context()
+        return await self._store(message, [])
 
     def variables_of(self, post: Post) -> Context | None:
-        """Return the context of the caller of a letter to this node itself, unless it was sent before the start."""
+        """Return the context of the caller of a message to this node itself, unless it was sent before the start."""
         box = self._boxes.get(self._out.me)
-        for letter in box.letters if box else ():
-            if letter.number == post.number and letter.life == post.life:
-                return letter.variables if isinstance(letter, LocalLetter) else None
+        for message in box.messages if box else ():
+            if message.number == post.number and message.life == post.life:
+                return message.variables if isinstance(message, LocalMessage) else None
         return None
 
-    async def _store(self, letter: Letter, deletes: list[KeyRange]) -> str:
-        """Append a new letter in one commit with ``deletes``, and wait for that commit."""
-        to = NodeId(letter.to)
+    async def _store(self, message: DurableMessage, deletes: list[KeyRange]) -> str:
+        """Append a new message in one commit with ``deletes``, and wait for that commit."""
+        to = NodeId(message.to)
         if reason := self._why_gone(to):
-            raise MemberGone(letter.name or to.short, reason)
-        if not self._shares.has_space(to, letter.size):
+            raise MemberGone(message.name or to.short, reason)
+        if not self._shares.has_space(to, message.size):
             raise OutboxFull(self._shares.of(to), self._shares.share(to), to)
         stored: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -192,91 +194,93 @@ class Outbox:
                 stored.set_result(None)
 
         def lost(fault: StorageFault) -> None:
-            self._shares.take(to, -letter.size)
+            self._shares.take(to, -message.size)
             if not stored.done():
                 stored.set_exception(StorageFailed(f"the message was not stored: {fault}"))
 
-        self._append([letter], deletes, saved, lost)
+        self._append([message], deletes, saved, lost)
         await stored
-        return letter.id
+        return message.id
 
     def _append(
-        self, letters: list[Letter], deletes: list[KeyRange], saved: Callable[[], None] = nothing,
+        self, messages: list[DurableMessage], deletes: list[KeyRange], saved: Callable[[], None] = nothing,
         lost: Callable[[StorageFault], None] | None = None,
     ) -> None:  # fmt: skip
-        """Number ``letters``, commit them, and send them once they are on disk."""
-        for letter in letters:
+        """Number ``messages``, commit them, and send them once they are on disk."""
+        for message in messages:
             self._number += 1
             self._position += 1
-            letter.life = self._life
-            letter.number = self._number
-            letter.position = self._position
+            message.life = self._life
+            message.number = self._number
+            message.position = self._position
             # Count it before the commit, or concurrent senders could all pass the check of the limit.
-            self._shares.take(NodeId(letter.to), letter.size)
+            self._shares.take(NodeId(message.to), message.size)
 
         def enqueue() -> None:
-            for letter in letters:  # the journal reports commits in order, so each mailbox stays sorted
-                self._enqueue(letter)
-            receivers = dict.fromkeys(NodeId(letter.to) for letter in letters)
+            for message in messages:  # the journal reports commits in order, so each mailbox stays sorted
+                self._enqueue(message)
+            receivers = dict.fromkeys(NodeId(message.to) for message in messages)
             for to in receivers:
                 self._pump(to)
             saved()
             if any(self._why_gone(to) for to in receivers):
                 self.look()  # a receiver has left during the commit
 
-        puts = [(OUTBOX, letter.key, letter.encode()) for letter in letters]
+        puts = [(OUTBOX, message.key, message.encode()) for message in messages]
         self._journal.append(puts, deletes, saved=enqueue, lost=lost)
 
     def pending(self, to: NodeId | None) -> list[PendingLetter]:
-        """Return the letters that wait for ``to``, or for all receivers with None. Each one's oldest comes first."""
+        """Return the messages that wait for ``to``, or for all receivers with None. Each one's oldest comes first."""
         return [
-            PendingLetter(letter.id, peer, decode_body(letter.body), letter.tries, letter.made)
+            PendingLetter(message.id, peer, decode_body(message.body), message.tries, message.made)
             for peer, box in self._boxes.items()
             if to in (None, peer)
-            for letter in box.letters
+            for message in box.messages
         ]
 
     def counts(self) -> dict[NodeId, int]:
-        """Return the number of unacknowledged letters for each receiver that has any."""
-        return {peer: len(box.letters) for peer, box in self._boxes.items() if box.letters}
+        """Return the number of unacknowledged messages for each receiver that has any."""
+        return {peer: len(box.messages) for peer, box in self._boxes.items() if box.messages}
 
     def is_taking(self, peer: NodeId) -> bool:
-        """Whether a receiver in ``counts`` is online, and does not keep refusing its letters."""
+        """Whether a receiver in ``counts`` is online, and does not keep refusing its messages."""
         return self._is_present(peer) and self._boxes[peer].refusals < self._config.tries_max
 
     def discard(self, to: NodeId) -> int:
-        """Delete the letters for ``to``, and return their number. Those in flight may still be handled."""
+        """Delete the messages for ``to``, and return their number. Those in flight may still be handled."""
         box = self._boxes.get(to)
-        if box is None or not box.letters:
+        if box is None or not box.messages:
             return 0
-        letters = self._empty(to, box)
-        self._journal.append([], [(OUTBOX, letters[0].key, letters[-1].key + b"\0")], saved=nothing)
-        self._drop(DropReason.DISCARDED, len(letters))
-        return len(letters)
+        messages = self._empty(to, box)
+        self._journal.append([], [(OUTBOX, messages[0].key, messages[-1].key + b"\0")], saved=nothing)
+        self._drop(DropReason.DISCARDED, len(messages))
+        return len(messages)
 
-    def _empty(self, peer: NodeId, box: Mailbox, kept: Iterable[Letter] = ()) -> list[Letter]:
-        """Remove all letters except ``kept`` from a mailbox, in memory only, and return them."""
+    def _empty(self, peer: NodeId, box: Mailbox, kept: Iterable[DurableMessage] = ()) -> list[DurableMessage]:
+        """Remove all messages except ``kept`` from a mailbox, in memory only, and return them."""
         remaining = deque(kept)
-        positions = {letter.position for letter in remaining}
-        taken = [letter for letter in box.letters if letter.position not in positions]
-        box.letters = remaining
+        positions = {message.position for message in remaining}
+        taken = [message for message in box.messages if message.position not in positions]
+        box.messages = remaining
         box.restart()
-        self._shares.take(peer, -sum(letter.size for letter in taken))
+        self._shares.take(peer, -sum(message.size for message in taken))
         self._drop_if_empty(peer, box)
         return taken
 
-    async def redeliver(self, letter_id: str, to: NodeId | None, name: str) -> str:
-        """Send a dead letter as a new letter, and return the new id. ``to`` and ``name`` may change its receiver.
+    async def redeliver(self, message_id: str, to: NodeId | None, name: str) -> str:
+        """Send a dead letter as a new message, and return the new id. ``to`` and ``name`` may change its receiver.
 
         Raises ``NoSuchLetter``. After ``MemberGone``, ``OutboxFull`` or ``StorageFailed``, it remains a dead letter.
         """
-        dead = self.dead.take(letter_id)
+        dead = self.dead.take(message_id)
         if dead is None:
-            raise NoSuchLetter(letter_id)
+            raise NoSuchLetter(message_id)
         if to is None:
             to = self._successor(NodeId(dead.to), dead.name) or NodeId(dead.to)
             name = dead.name
-        again = Letter(bytes(to), b"", 0, 0, dead.body, self._env.now() // MILLISECOND, about=dead.about, name=name)
+        again = DurableMessage(
+            bytes(to), b"", 0, 0, dead.body, self._env.now() // MILLISECOND, about=dead.about, name=name
+        )
         try:
             return await self._store(again, [dead_range(dead)])
         except (MemberGone, OutboxFull, StorageFailed):
@@ -288,27 +292,27 @@ class Outbox:
     def look(self) -> None:
         """Check the mailboxes of absent receivers. Call this when the membership has changed."""
         for peer, box in list(self._boxes.items()):
-            if not self._is_closed and box.letters and not self._is_present(peer):
+            if not self._is_closed and box.messages and not self._is_present(peer):
                 self._readdress(peer, box)
 
     def _readdress(self, peer: NodeId, box: Mailbox) -> None:
-        """Pass letters that were sent to a name to its new holder. Give up the others if ``peer`` will not return."""
+        """Pass messages that were sent to a name to its new holder. Give up the others if ``peer`` will not return."""
         successors = {}
-        for name in dict.fromkeys(letter.name for letter in box.letters):
+        for name in dict.fromkeys(message.name for message in box.messages):
             successor = self._successor(peer, name)
             if successor is not None:
                 successors[name] = bytes(successor)
         reason = self._why_gone(peer)
         if not reason and not successors:
             return
-        kept = [] if reason else [letter for letter in box.letters if letter.name not in successors]
+        kept = [] if reason else [message for message in box.messages if message.name not in successors]
         taken = self._empty(peer, box, kept)
-        moved = [letter for letter in taken if letter.name in successors]
+        moved = [message for message in taken if message.name in successors]
         if moved:
-            copies = [msgspec.structs.replace(letter, to=successors[letter.name], tries=0) for letter in moved]
-            # One commit adds the copies and deletes the originals, so a crash neither loses nor doubles a letter.
-            self._append(copies, [letter.key_range for letter in moved])
-        self.dead.add([letter for letter in taken if letter.name not in successors], reason)
+            copies = [msgspec.structs.replace(message, to=successors[message.name], tries=0) for message in moved]
+            # One commit adds the copies and deletes the originals, so a crash neither loses nor doubles a message.
+            self._append(copies, [message.key_range for message in moved])
+        self.dead.add([message for message in taken if message.name not in successors], reason)
 
     def _successor(self, gone: NodeId, name: str) -> NodeId | None:
         """Return the one member that has taken over ``name`` from ``gone``, if there is one.
@@ -335,7 +339,7 @@ class Outbox:
         return [peer for peer, box in self._boxes.items() if box.sent]
 
     def lost(self, peer: NodeId) -> None:
-        """Start a new run, because the link to ``peer`` has closed and the letters in flight may be lost."""
+        """Start a new run, because the link to ``peer`` has closed and the messages in flight may be lost."""
         self._linked.pop(peer, None)
         if box := self._boxes.get(peer):
             box.restart()
@@ -346,38 +350,38 @@ class Outbox:
         self._pump(peer)
 
     def _on_receipt(self, peer: NodeId, receipt: Receipt) -> None:
-        """A receipt either acknowledges all letters of a life up to its number, or refuses that one letter."""
+        """A receipt either acknowledges all messages of a life up to its number, or refuses that one message."""
         box = self._boxes.get(peer)
         if box is None or self._is_closed:
             return
         if not receipt.error:
             box.refusals = 0
-            while box.letters:
-                first = box.letters[0]
+            while box.messages:
+                first = box.messages[0]
                 if first.life != receipt.life or first.number > receipt.number:
                     break
                 self._remove_first(box)
                 self.handled += 1
-        elif box.letters and box.sent:
+        elif box.messages and box.sent:
             if receipt.run != box.run:
                 return  # it refuses an earlier run
-            self._refused(peer, box, box.letters[0], receipt)
+            self._refused(peer, box, box.messages[0], receipt)
         self._drop_if_empty(peer, box)
         self._pump(peer)
 
-    def _refused(self, peer: NodeId, box: Mailbox, letter: Letter, receipt: Receipt) -> None:
-        """Restart the mailbox after a back-off. Its first ``letter`` becomes a dead letter if it has no tries left."""
+    def _refused(self, peer: NodeId, box: Mailbox, message: DurableMessage, receipt: Receipt) -> None:
+        """Restart the mailbox after a back-off. Its first ``message`` becomes a dead letter if it has no tries left."""
         box.restart()
-        is_meant = (letter.life, letter.number) == (receipt.life, receipt.number)
-        # A receiver that is busy or has no handler yet shows no fault of the letter, so that does not count as a try.
+        is_meant = (message.life, message.number) == (receipt.life, receipt.number)
+        # A receiver that is busy or has no handler yet shows no fault of the message, so that does not count as a try.
         if is_meant and receipt.error not in (NO_HANDLER, BUSY):
-            letter.tries += 1
-            if letter.tries >= self._config.tries_max:
+            message.tries += 1
+            if message.tries >= self._config.tries_max:
                 box.refusals = 0
                 self._remove_first(box)
-                self.dead.add([letter], receipt.words or receipt.error)
+                self.dead.add([message], receipt.words or receipt.error)
                 return
-            self._journal.append([(OUTBOX, letter.key, letter.encode())], saved=nothing)
+            self._journal.append([(OUTBOX, message.key, message.encode())], saved=nothing)
         box.refusals += 1
         pause_s = pause_after(box.refusals, self._config.retry_min_s, self._config.retry_max_s, self._rng, FULL_JITTER)
         box.not_before = self._env.mono() + int(pause_s * SECOND)
@@ -388,33 +392,33 @@ class Outbox:
     # -- sending, deleting and expiry --------------------------------------------------------------------------------
 
     def _pump(self, peer: NodeId) -> None:
-        """Send letters to ``peer`` until the window or the lane is full."""
+        """Send messages to ``peer`` until the window or the lane is full."""
         box = self._boxes.get(peer)
         if box is None or self._is_closed or self._env.mono() < box.not_before:
             return
         if peer not in self._linked:
             self._pump_relayed(peer, box)
             return
-        while box.sent < min(len(box.letters), WINDOW_LETTERS) and box.bytes_sent < WINDOW_BYTES:
-            letter = box.letters[box.sent]
-            if not self._out.try_send(peer, Post(letter.life, letter.number, box.run, letter.body, letter.about)):
+        while box.sent < min(len(box.messages), WINDOW_MESSAGES) and box.bytes_sent < WINDOW_BYTES:
+            message = box.messages[box.sent]
+            if not self._out.try_send(peer, Post(message.life, message.number, box.run, message.body, message.about)):
                 return  # ``writable`` or ``linked`` calls this again
             box.sent += 1
-            box.bytes_sent += len(letter.body)
+            box.bytes_sent += len(message.body)
 
     def _pump_relayed(self, peer: NodeId, box: Mailbox) -> None:
-        """Send one letter at a time, and repeat it on a timer, because relays may lose or reorder letters."""
-        if not box.letters:
+        """Send one message at a time, and repeat it on a timer, because relays may lose or reorder messages."""
+        if not box.messages:
             return
         if not box.sent and self._is_present(peer):
             soon = self._out.link_soon(peer)
             if soon is not None:
                 soon.add_done_callback(lambda _: self._pump(peer))
                 return
-            letter = box.letters[0]
-            if self._out.try_send(peer, Post(letter.life, letter.number, box.run, letter.body, letter.about)):
+            message = box.messages[0]
+            if self._out.try_send(peer, Post(message.life, message.number, box.run, message.body, message.about)):
                 box.sent = 1
-                box.bytes_sent = len(letter.body)
+                box.bytes_sent = len(message.body)
         if self._resend_timer is None:
             self._resend_later()
 
@@ -430,13 +434,13 @@ class Outbox:
                 self._pump(peer)
 
     def _remove_first(self, box: Mailbox) -> None:
-        """Remove the first letter from memory, and schedule its deletion from disk."""
-        letter = box.letters.popleft()
-        self._shares.take(NodeId(letter.to), -letter.size)
+        """Remove the first message from memory, and schedule its deletion from disk."""
+        message = box.messages.popleft()
+        self._shares.take(NodeId(message.to), -message.size)
         if box.sent:
             box.sent -= 1
-            box.bytes_sent -= len(letter.body)
-        box.delete_below = letter.position + 1
+            box.bytes_sent -= len(message.body)
+        box.delete_below = message.position + 1
         if self._delete_timer is None and not self._is_closed:
             self._delete_timer = self._env.call_at(self._env.mono() + DELETE_AFTER_NS, self._delete_acknowledged)
 
@@ -452,7 +456,7 @@ class Outbox:
 
     def _drop_if_empty(self, peer: NodeId, box: Mailbox) -> None:
         """Drop ``box`` if it is empty, both in memory and on disk."""
-        if not box.letters and not box.delete_below:
+        if not box.messages and not box.delete_below:
             if box.timer is not None:
                 box.timer.cancel()
             self._boxes.pop(peer, None)
@@ -462,8 +466,8 @@ class Outbox:
         self._sweep_timer = self._env.call_at(self._env.mono() + int(SWEEP_S * SECOND), sweep)
 
     def _next_expiry_s(self) -> float:
-        letters = (letter for box in self._boxes.values() for letter in box.letters if letter.expires)
-        ends_ms = (letter.expires + self._clock_steps.shift_ms(letter.made) for letter in letters)
+        messages = (message for box in self._boxes.values() for message in box.messages if message.expires)
+        ends_ms = (message.expires + self._clock_steps.shift_ms(message.made) for message in messages)
         return (min(ends_ms, default=inf) - self._now_ms()) / 1000
 
     def _now_ms(self) -> int:
@@ -476,27 +480,27 @@ class Outbox:
         self._sweep_timer = None
         now = self._now_ms()
 
-        def has_expired(letter: Letter) -> bool:
-            return 0 < letter.expires <= now - self._clock_steps.shift_ms(letter.made)
+        def has_expired(message: DurableMessage) -> bool:
+            return 0 < message.expires <= now - self._clock_steps.shift_ms(message.made)
 
         may_expire_later = False
         for peer, box in list(self._boxes.items()):
-            letters = list(box.letters)
-            in_flight = letters[: box.sent]
-            waiting = letters[box.sent :]
-            expired = [letter for letter in waiting if has_expired(letter)]
+            messages = list(box.messages)
+            in_flight = messages[: box.sent]
+            waiting = messages[box.sent :]
+            expired = [message for message in waiting if has_expired(message)]
             if expired:
-                self._shares.take(peer, -sum(letter.size for letter in expired))
-                box.letters = deque(in_flight)
-                box.letters.extend(letter for letter in waiting if not has_expired(letter))
+                self._shares.take(peer, -sum(message.size for message in expired))
+                box.messages = deque(in_flight)
+                box.messages.extend(message for message in waiting if not has_expired(message))
                 self.dead.add(expired, "expired")
-            may_expire_later |= any(letter.expires for letter in box.letters)
+            may_expire_later |= any(message.expires for message in box.messages)
             self._drop_if_empty(peer, box)
         if may_expire_later and not self._is_closed:
             self._sweep_later()
 
     def close(self) -> None:
-        """Stop sending. Unacknowledged letters stay on disk."""
+        """Stop sending. Unacknowledged messages stay on disk."""
         self._is_closed = True
         timers = [
             self._delete_timer,

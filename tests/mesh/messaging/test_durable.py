@@ -236,7 +236,7 @@ def test_receipts_and_letters_out_of_turn_change_nothing(world: World, start: St
             Receipt(life, 1, 99, "x", ""),
         ):
             inside.receive(outbox, b.node.id, wrong)
-        assert len(inside.boxes(outbox)[b.node.id].letters) == 3
+        assert len(inside.boxes(outbox)[b.node.id].messages) == 3
     world.run_until(lambda world: got == [0, 1, 2], within=60.0)
     for number in (1, 2, 3):  # a replay
         inside.send(a.node, b.node.id, Post(life, number, 5, b"\x09"))

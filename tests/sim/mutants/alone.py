@@ -21,7 +21,7 @@ from sim.checkers.causality import Causality
 from sim.checkers.counting import Tally
 from sim.checkers.delivery import Delivered
 from sim.checkers.losses import Losses
-from sim.checkers.messages import Letters, TopicReader
+from sim.checkers.messages import DurableMessages, TopicReader
 from sim.checkers.overlay import Connected
 from sim.checkers.steps import Steps
 from sim.checkers.winners import Winners
@@ -66,7 +66,7 @@ CHECKERS: dict[str, tuple[str, tuple[Off | str, ...]]] = {
     "rounds": ("repair-takes-its-time", (("demand_rounds", _rounds),)),
     "calls": ("not-sealed-at-all", ((CallChecker, "_hand_on", lambda self, node, hand_on, *what: hand_on(*what)),)),
     "topics": ("losses-counted-twice", ((TopicReader, "check", _nothing),)),
-    "letters": ("window-not-kept", ((Letters, "check", _nothing), (Letters, "_demand_order", _nothing))),
+    "letters": ("window-not-kept", ((DurableMessages, "check", _nothing), (DurableMessages, "_demand_order", _nothing))),
 }  # type: ignore[dict-item, unused-ignore]  # fmt: skip
 
 

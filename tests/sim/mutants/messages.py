@@ -30,7 +30,7 @@ def window_not_kept() -> Iterator[None]:
 
 @mutant("letters", 5)
 def receipt_before_the_handler() -> Iterator[None]:
-    """A letter is acknowledged when it comes, not when it is handled."""
+    """A message is acknowledged when it comes, not when it is handled."""
     on_post = Inbox._on_post
 
     def at_once(self: Any, peer: Any, post: Any) -> None:
@@ -45,7 +45,7 @@ def receipt_before_the_handler() -> Iterator[None]:
 
 @mutant("letters", 5)
 def receipt_before_the_disk() -> Iterator[None]:
-    """A letter is acknowledged when it is handled, not when the disk knows."""
+    """A message is acknowledged when it is handled, not when the disk knows."""
     keep = Inbox._commit_handled
 
     def early(self: Any, peer: Any, sender: Any, post: Any) -> None:
@@ -61,8 +61,8 @@ def promised_before_the_disk() -> Iterator[None]:
     """A durable send returns while the commit is under way."""
     store = Outbox._store
 
-    async def early(self: Any, *letter: Any) -> str:
-        self._env.spawn(store(self, *letter), "store")
+    async def early(self: Any, *message: Any) -> str:
+        self._env.spawn(store(self, *message), "store")
         return ""
 
     with patch.object(Outbox, "_store", early):
@@ -71,14 +71,14 @@ def promised_before_the_disk() -> Iterator[None]:
 
 @mutant("letters", 3)
 def newest_letter_first() -> Iterator[None]:
-    """Letters to one receiver leave in the wrong order."""
+    """Messages to one receiver leave in the wrong order."""
     enqueue = Outbox._enqueue
 
-    def in_front(self: Any, letter: Any) -> None:
-        enqueue(self, letter)
-        box = self._boxes[NodeId(letter.to)]
-        if len(box.letters) > box.sent + 1:
-            box.letters.insert(box.sent, box.letters.pop())
+    def in_front(self: Any, message: Any) -> None:
+        enqueue(self, message)
+        box = self._boxes[NodeId(message.to)]
+        if len(box.messages) > box.sent + 1:
+            box.messages.insert(box.sent, box.messages.pop())
 
     with patch.object(Outbox, "_enqueue", in_front):
         yield
@@ -100,17 +100,17 @@ def letter_skipped_after_a_failure() -> Iterator[None]:
 
 @mutant("away", 1)
 def time_to_live_ignored() -> Iterator[None]:
-    """Nobody looks whether a letter's time is up."""
+    """Nobody looks whether a message's time is up."""
     with patch.object(Outbox, "_sweep", lambda self: None):
         yield
 
 
 @mutant("away", 1)
 def expired_in_silence() -> Iterator[None]:
-    """A letter whose time is up is gone, and nobody is told."""
+    """A message whose time is up is gone, and nobody is told."""
 
-    def forget(self: Any, letters: Any, reason: str) -> None:
-        self._journal.append([], [each.key_range for each in letters], saved=lambda: None)
+    def forget(self: Any, messages: Any, reason: str) -> None:
+        self._journal.append([], [each.key_range for each in messages], saved=lambda: None)
 
     with patch.object(DeadLetterQueue, "add", forget):
         yield
