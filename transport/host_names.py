@@ -34,7 +34,7 @@ class HostAddress(NamedTuple):
         return (self.host, port, 0, self.scope) if self.family == socket.AF_INET6 else (self.host, port)
 
 
-class _Question(NamedTuple):
+class _Query(NamedTuple):
     host: str
     family: int
     flags: int
@@ -53,8 +53,8 @@ class HostResolver:
     def forget(self) -> None:
         """Reset all state. After a fork the threads no longer exist, and one of them may have held the lock."""
         self._lock = threading.Lock()
-        self._waiting: dict[_Question, dict[_Answer, None]] = {}  # the callers of each running or queued lookup
-        self._next: deque[_Question] = deque()  # the queued lookups
+        self._waiting: dict[_Query, dict[_Answer, None]] = {}  # the callers of each running or queued lookup
+        self._next: deque[_Query] = deque()  # the queued lookups
         self._threads = 0
 
     async def find(self, host: str, family: int = 0, flags: int = 0) -> list[HostAddress]:
@@ -65,31 +65,31 @@ class HostResolver:
         with contextlib.suppress(ValueError):
             ipaddress.ip_address(host)  # a numeric address needs no DNS, so the next call does not block
             return _addresses(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST))
-        question = _Question(host, family, flags)
+        query = _Query(host, family, flags)
         answer: _Answer = asyncio.get_running_loop().create_future()
         with self._lock:
-            self._ask(question)[answer] = None
+            self._ask(query)[answer] = None
         try:
             return await answer
         finally:
             with self._lock:
-                waiting = self._waiting.get(question, {})
+                waiting = self._waiting.get(query, {})
                 waiting.pop(answer, None)
-                if not waiting and question in self._next:
-                    self._next.remove(question)
-                    del self._waiting[question]
+                if not waiting and query in self._next:
+                    self._next.remove(query)
+                    del self._waiting[query]
 
-    def _ask(self, question: _Question) -> dict[_Answer, None]:
-        """Queue ``question`` if it is new, and return the futures that wait for it. The caller holds the lock."""
-        if question not in self._waiting:
+    def _ask(self, query: _Query) -> dict[_Answer, None]:
+        """Queue ``query`` if it is new, and return the futures that wait for it. The caller holds the lock."""
+        if query not in self._waiting:
             if len(self._next) >= ASKED_MAX:
                 raise OSError(f"too many pending DNS lookups ({len(self._next)})")
             if self._threads < THREADS_MAX:
                 threading.Thread(target=self._work, name="gossamer names", daemon=True).start()
                 self._threads += 1
-            self._waiting[question] = {}
-            self._next.append(question)
-        return self._waiting[question]
+            self._waiting[query] = {}
+            self._next.append(query)
+        return self._waiting[query]
 
     def _work(self) -> None:
         """Run lookups on a thread until the queue is empty."""
@@ -98,16 +98,16 @@ class HostResolver:
                 if not self._next:
                     self._threads -= 1
                     return
-                question = self._next.popleft()
+                query = self._next.popleft()
             outcome: list[HostAddress] | Exception
             try:
                 look_up = self._look_up or socket.getaddrinfo
-                found = look_up(question.host, 0, question.family, socket.SOCK_STREAM, 0, question.flags)
+                found = look_up(query.host, 0, query.family, socket.SOCK_STREAM, 0, query.flags)
                 outcome = _addresses(found)
             except Exception as failed:  # noqa: BLE001 - the callers get it
                 outcome = failed
             with self._lock:
-                waiting = self._waiting.pop(question)
+                waiting = self._waiting.pop(query)
             for answer in waiting:
                 with contextlib.suppress(RuntimeError):  # its loop was closed
                     answer.get_loop().call_soon_threadsafe(_settle, answer, outcome)

@@ -301,11 +301,11 @@ class Index:
                 self.unfit.report_mixed_times(field)
         return Lookup(table, query, read)
 
-    def _answer(self, doc: DocumentWriter, question: Callable[[MirrorTable], T]) -> T:
+    def _answer(self, doc: DocumentWriter, query: Callable[[MirrorTable], T]) -> T:
         def answer() -> T:
             table = self._caught_up(doc)
             try:
-                return question(table)
+                return query(table)
             except BaseException:
                 table.close_cursors()
                 raise

@@ -33,7 +33,7 @@ LOOK_S = 0.05
 SPREAD_NS = 5 * SECOND  # guess: for a statement to reach the members while they still hold back
 ASKED_MAX = 64  # members at a time
 
-_Question = tuple[list[bytes] | None, list[bytes], bytes]  # the authors, the offline members, a notice or b""
+_PositionsRequest = tuple[list[bytes] | None, list[bytes], bytes]  # the authors, the offline members, a notice or b""
 _Answer = tuple[list[tuple[str, bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 42)]]], dict[str, list[bytes]]]
 
 
@@ -200,7 +200,7 @@ class LogPositions:
             )
 
     async def _answer(self, request: Request[Any]) -> _Answer | None:
-        authors, offline, raw = msgspec.convert(request.body, _Question)
+        authors, offline, raw = msgspec.convert(request.body, _PositionsRequest)
         if raw:
             if (notice := Notice.read(raw, self._trust)) is None:
                 return None  # this member counts as silent
@@ -220,7 +220,7 @@ class LogPositions:
         async def ask(member: NodeId) -> None:
             async with slots:
                 with suppress(MeshError, ValueError, msgspec.ValidationError):
-                    answer = await context.query(member, POSITIONS, question, timeout=ASK_S)
+                    answer = await context.query(member, POSITIONS, body, timeout=ASK_S)
                     held, met = msgspec.convert(answer, _Answer)
                     heard.positions[member] = [(stream, Origin(log), seq) for stream, log, seq in held]
                     heard.met[member] = {namespace: [*map(NodeId, ids)] for namespace, ids in met.items()}
@@ -231,7 +231,7 @@ class LogPositions:
             return any(held.get((stream, log), 0) < seq for stream, log, seq in theirs)
 
         offline = sorted(map(bytes, self._members().difference(online)))
-        question: _Question = (None if keys is None else [*map(bytes, keys)], offline, notice)
+        body: _PositionsRequest = (None if keys is None else [*map(bytes, keys)], offline, notice)
         await asyncio.gather(*(ask(each) for each in online if each != context.id))
         until = context.clock() + ASK_S
         while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event

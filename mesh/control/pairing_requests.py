@@ -120,7 +120,7 @@ class Pairing(Extension):
         scouts: list[Discovery] = []
 
         def on_hint(hint: Hint) -> None:
-            # The new node's firewall may drop the scout's answer, which is unicast, and still admit its questions.
+            # The new node's firewall may drop the scout's answer, which is unicast, and still admit its queries.
             for scout in scouts:
                 scout.rescan()
 

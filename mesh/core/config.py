@@ -49,7 +49,7 @@ class NodeConfig:
     port: int = DEFAULT_PORT
     # Seconds between checks whether the addresses of this machine have changed.
     addresses_interval_s: float = 2.0
-    # Seconds between multicast questions for further nodes, while this node has a mesh. `profile="quiet"` sets 60.
+    # Seconds between multicast queries for further nodes, while this node has a mesh. `profile="quiet"` sets 60.
     discovery_interval_s: float = 10.0
     # Seconds that a starting node waits to compare its own log with a peer's copy. This detects that its disk was
     # restored from an old backup.

@@ -29,7 +29,7 @@ from mesh.transport.upkeep import Upkeep
 POSITIONS = "mesh/restore/positions"
 TIME = "mesh/restore/time"
 ASK_S = 3.0
-AGAIN_S = 0.05  # between rounds of questions, at first
+AGAIN_S = 0.05  # between rounds of requests, at first
 AGAIN_MAX_S = 2.0
 NAMES_SHOWN = 8
 

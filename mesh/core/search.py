@@ -31,7 +31,7 @@ from mesh.trust.policy import request_need
 POLL_S = 0.01  # of a call that waits for the joining state
 TICK_S = 0.25  # the longest interval at which a new node checks whether to extend its search
 TICK_NS = int(TICK_S * SECOND)
-ASK_S = 0.1  # between questions to the neighbours
+ASK_S = 0.1  # between requests to the neighbours
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
 
 NOTE = "mesh/search"
@@ -287,7 +287,7 @@ class Search:
         return guard is None or guard.allows(record.node, request_need(NOTE))
 
     def _on_note(self, peer: NodeId, body: bytes) -> None:
-        """Handle a neighbour's question or answer.
+        """Handle a neighbour's request or answer.
 
         A node that met its first member only a moment ago does not answer ``ESTABLISHED``, since that member may be new
         too. If the sender still ``WAITS`` for an address, this node resumes its search.

@@ -104,7 +104,7 @@ class SecondProcesses:
     def _on_answer(self, peer: NodeId, body: bytes) -> None:
         check = self._checks.get(peer)
         if check is not None and check.number == int.from_bytes(body[:NUMBER_BYTES]):
-            # After a restart, the new process may have got the question over a link to another member.
+            # After a restart, the new process may have got the request over a link to another member.
             self._end(peer, is_in_use=body[NUMBER_BYTES:].startswith(check.boot))
 
     def review(self) -> None:

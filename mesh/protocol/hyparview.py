@@ -214,7 +214,7 @@ class HyParView:
         self._dependants: set[NodeId] = set()  # the peers that have returned to this node
         self._short_since: int | None = None  # since when this node has too few links
 
-    # -- questions ---------------------------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------------------------
 
     @property
     def is_short(self) -> bool:

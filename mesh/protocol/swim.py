@@ -156,7 +156,7 @@ class Swim:
         """From now on, ignore the records for which ``admits`` is false."""
         self._roster.admits = admits
 
-    # -- questions ---------------------------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------------------------
 
     @property
     def incarnation(self) -> int:

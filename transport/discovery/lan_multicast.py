@@ -22,7 +22,7 @@ from ..interfaces import Interface, Interfaces, system_interfaces
 PORT = 17471
 GATHER_NS = 2 * MILLISECOND  # addresses of a node that arrive within this time form one hint
 REREAD_NS = 3 * SECOND  # between readings of the interfaces, which take 0.5 ms each (guess)
-UNRETURNED_MAX = 2  # consecutive questions that may fail to loop back; the last one may still be in flight
+UNRETURNED_MAX = 2  # consecutive queries that may fail to loop back; the last one may still be in flight
 _ERRORS_MAX = 64
 _InterfaceKey: TypeAlias = tuple[int, int | str]  # the IP version, and the interface's index or else its address
 
@@ -46,7 +46,7 @@ class Scout:
         self._errors: dict[str, str] = {}  # the last error of each operation, until it succeeds
         self._gathered: dict[NodeId, Hint] = {}  # kept for at most 0.1 s, so the core's rate limit bounds their number
         self._sent = 0
-        self._question = b""  # the last one that was sent
+        self._query = b""  # the last one that was sent
         self._unreturned: Counter[str] = Counter()  # by the name of an interface
         self._timers: dict[str, Timer] = {}
 
@@ -80,8 +80,8 @@ class Scout:
     def explain(self) -> Mapping[str, Any]:
         """Return the interfaces in use, the counts of datagrams, and the last errors.
 
-        The system loops each question back to its sender, through the firewall. ``filtered`` names the interfaces on
-        which the questions do not return.
+        The system loops each query back to its sender, through the firewall. ``filtered`` names the interfaces on
+        which the queries do not return.
         """
         return {
             "groups": [f"{GROUP_V4}:{self._port}", f"[{GROUP_V6}]:{self._port}"],
@@ -106,7 +106,7 @@ class Scout:
     def _on_datagram(self, sockets: MulticastSockets, raw: bytes, source: tuple[Any, ...]) -> None:
         if self._core is None:
             return
-        if raw == self._question:
+        if raw == self._query:
             self._on_returned(source)
         for effect in self._core.on_datagram(self._env.mono(), raw, _host_of(source)):
             match effect:
@@ -116,7 +116,7 @@ class Scout:
                     self._gather(hint, max(after_ns, GATHER_NS))
 
     def _on_returned(self, source: tuple[Any, ...]) -> None:
-        """Record that this node's own question has looped back, so no firewall filters its interface."""
+        """Record that this node's own query has looped back, so no firewall filters its interface."""
         if len(source) == 4:  # a link-local IPv6 address
             _, _, _, index = source
             returned = [interface for interface in self._interfaces if interface.index == index]
@@ -144,7 +144,7 @@ class Scout:
             return
         datagram = self._core.ask(self._env.mono())
         if datagram:
-            self._question = datagram
+            self._query = datagram
             expected_back: dict[str, int] = {}  # an interface counts once, even if it has several addresses
             for interface in self._interfaces:
                 was_sent = self._ask_on(interface)
@@ -155,7 +155,7 @@ class Scout:
 
     def _ask_on(self, interface: Interface) -> bool:
         sockets = self._sockets.get(interface.version)
-        return sockets is not None and self._send(_label(interface), partial(sockets.ask, interface, self._question))
+        return sockets is not None and self._send(_label(interface), partial(sockets.ask, interface, self._query))
 
     def _reread(self) -> None:
         if self._core is None:

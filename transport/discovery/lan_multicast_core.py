@@ -1,13 +1,13 @@
 """The decisions of LAN discovery: when to ask, whom to answer. Pure code.
 
-A node multicasts a question with the tag of its mesh, and the members answer by unicast. So two nodes know each other
+A node multicasts a query with the tag of its mesh, and the members answer by unicast. So two nodes know each other
 after one round trip. Zenoh works similarly and was measured at 3 to 15 ms, whereas mDNS needs up to 1.2 s.
 Every datagram is an
 
     array of  body       MessagePack array: version, kind, mesh tag, node key, port, nonce, echo
               signature  the node's, for the purpose "scout", over the body
 
-In a large mesh, nodes ask less often, and answer only a random sample of the questions. The total traffic thus stays
+In a large mesh, nodes ask less often, and answer only a random sample of the queries. The total traffic thus stays
 near that of a mesh of ``VOICES`` nodes. Otherwise a thousand nodes would exchange 100,000 datagrams a second.
 
 Only the handshake authenticates a peer, so a replayed or relayed datagram causes at worst a failed dial. A hint has the
@@ -37,10 +37,10 @@ NONCE_BYTES = 8
 ASK = 0
 ANSWER = 1
 
-ASK_AT_NS = tuple(ms * MILLISECOND for ms in (0, 50, 200, 800))  # the first questions; then the interval doubles
+ASK_AT_NS = tuple(ms * MILLISECOND for ms in (0, 50, 200, 800))  # the first queries; then the interval doubles
 ASK_SLOWEST_NS = 10 * SECOND  # the longest interval of a node that is alone (guess)
 RESTART_NS = SECOND  # the least time between restarts of that schedule
-ANSWER_AGAIN_NS = 20 * MILLISECOND  # copies of a question that arrive on several interfaces get one answer
+ANSWER_AGAIN_NS = 20 * MILLISECOND  # copies of a query that arrive on several interfaces get one answer
 ANSWER_LINKED_NS = 600 * SECOND  # between answers to a node that is already linked, and asks from the same host
 HINT_AGAIN_NS = SECOND  # the least time between equal hints
 # How long the node with the larger key delays its dial (guess: 10 times what a dial and a handshake take on a LAN).
@@ -69,7 +69,7 @@ class Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     node: Key32
     port: Annotated[int, Meta(ge=1, le=65535)]
     nonce: Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]  # new at each start of the sender
-    echo: Annotated[bytes, Meta(max_length=NONCE_BYTES)]  # in an answer, the nonce of the question
+    echo: Annotated[bytes, Meta(max_length=NONCE_BYTES)]  # in an answer, the nonce of the query
 
 
 class Datagram(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,7 +81,7 @@ class Datagram(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class SendAnswer:
-    """Send ``datagram`` to the source of the question."""
+    """Send ``datagram`` to the source of the query."""
 
     datagram: bytes
 
@@ -114,7 +114,7 @@ class ScoutCore:
         self._nonce = nonce
         self._rng = rng
         self._started_ns = now
-        self._asked = 0  # questions since the last start or restart
+        self._asked = 0  # queries since the last start or restart
         self._next_ask_ns = now
         self._ask = self._make(ASK, b"")
         self._genuine: _LruCache[bytes, Body] = _LruCache()  # verified datagrams, which a node repeats byte for byte
@@ -129,7 +129,7 @@ class ScoutCore:
         return self._next_ask_ns
 
     def ask(self, now: int) -> bytes:
-        """Return the question to send on every interface, or b"" to skip it, and schedule the next one."""
+        """Return the query to send on every interface, or b"" to skip it, and schedule the next one."""
         self._asked += 1
         size = self._announcement.size()
         crowd = max(VOICES, size)
@@ -209,11 +209,11 @@ class ScoutCore:
         return body
 
     def _is_sampled(self, now: int) -> bool:
-        """Decide at random whether to handle a question. A small mesh handles all, unless many arrive at once."""
+        """Decide at random whether to handle a query. A small mesh handles all, unless many arrive at once."""
         size = self._announcement.size()
         if size <= VOICES:
             # While a large mesh starts, its size is not known yet. Estimate it from the recent verifications. They
-            # count only the sampled questions, so the probability must fall steeply.
+            # count only the sampled queries, so the probability must fall steeply.
             crowd = self._verifies.taken(now) // 2
             return crowd <= VOICES or self._rng.random() * crowd**8 < VOICES**8
         return self._rng.random() * size < VOICES
@@ -224,7 +224,7 @@ class ScoutCore:
         return _encoder.encode(Datagram(body, own.sign(body)))
 
 
-@lru_cache(64)  # parsing takes longer than all else that is done for a question that is left to others
+@lru_cache(64)  # parsing takes longer than all else that is done for a query that is left to others
 def _is_loopback(host: str) -> bool:
     return ipaddress.ip_address(host.partition("%")[0]).is_loopback
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from mesh.base.errors import Closed, MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.compat.format_2 import records as format_2
-from mesh.compat.format_2.records import Question, decode_questions, expiry_of, is_tombstone
+from mesh.compat.format_2.records import Question, decode_requests, expiry_of, is_tombstone
 from mesh.compat.format_2.store import RECORDS, TOMBSTONES, Format2Store
 from mesh.compat.format_2.task_import import TaskImport
 from mesh.core.extension import JOIN_S, Context
@@ -214,7 +214,7 @@ class Importer:
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer another importer."""
-        questions = decode_questions(request.body)
+        questions = decode_requests(request.body)
         if not all(isinstance(question, Read) for question in questions):
             self._context.rights.require(WRITE_RECORDS, request.sender)
         return encode_reply(await self._ask(questions, request.sender))

@@ -55,7 +55,7 @@ class Claim(Struct, array_like=True, frozen=True, tag=2):
 
 Question: TypeAlias = Claim | Read
 
-decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
+decode_requests = msgspec.msgpack.Decoder(list[Question]).decode
 
 
 # -- tombstones --------------------------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.extensions.archive.collector import Collector
 from mesh.extensions.archive.hand_over import HandOver
-from mesh.extensions.archive.history import Question, Reply, newest, read_pages
+from mesh.extensions.archive.history import FindRequest, Reply, newest, read_pages
 from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
 from mesh.extensions.archive.local import LocalArchive
 from mesh.extensions.archive.losses import Losses
@@ -96,10 +96,10 @@ class Archiver:
             return fault
         return None
 
-    async def answer(self, question: Question, hidden: frozenset[str]) -> Reply:
+    async def answer(self, request: FindRequest, hidden: frozenset[str]) -> Reply:
         """What this node and its database have outside of the ``hidden`` namespaces. Raises ``StorageFault``."""
         silent = [] if await self._flush() is None else [self._context.node.name]
-        is_read_by_asker = question.asked and question.asked == self.shared_database
+        is_read_by_asker = request.asked and request.asked == self.shared_database
         database = None if is_read_by_asker else self.database
 
         async def find(query: ArchiveQuery) -> list[ArchiveRow]:
@@ -115,9 +115,9 @@ class Archiver:
 
         if hidden:
             # The asker takes a short page for the last one, so further rows replace the hidden ones.
-            rows = [*await read_pages(question.query, find, lambda page: visible(page, hidden, find))]
+            rows = [*await read_pages(request.query, find, lambda page: visible(page, hidden, find))]
         else:
-            rows = await find(question.query)
+            rows = await find(request.query)
         return Reply(True, rows, tuple(silent))
 
     async def hand_over(self, deadline: float) -> None:

@@ -17,7 +17,7 @@ from mesh.messaging.content.received import Request
 if TYPE_CHECKING:
     from mesh.extensions.archive.archiver import Archiver
     from mesh.extensions.archive.drivers import Target
-    from mesh.extensions.archive.history import ArchiveList, Question, Reply
+    from mesh.extensions.archive.history import ArchiveList, FindRequest, Reply
 
 OFF = "off"
 
@@ -162,19 +162,19 @@ class ArchiveExtension(Extension):
 
     # -- requests of members -----------------------------------------------------------------------------------------
 
-    async def _reply(self, question: Question, hidden: frozenset[str] = frozenset()) -> Reply:
+    async def _reply(self, request: FindRequest, hidden: frozenset[str] = frozenset()) -> Reply:
         from mesh.extensions.archive.history import Reply
 
-        return await self.archiver.answer(question, hidden) if self._is_on else Reply(has_archive=False)
+        return await self.archiver.answer(request, hidden) if self._is_on else Reply(has_archive=False)
 
     async def _on_find(self, request: Request[bytes]) -> AsyncIterator[bytes]:
         from msgspec import msgpack
 
-        from mesh.extensions.archive.history import Question
+        from mesh.extensions.archive.history import FindRequest
         from mesh.extensions.archive.visibility import hidden_from
 
-        question = msgpack.decode(request.body, type=Question)
-        reply = await self._reply(question, hidden_from(self.context, request.sender))
+        wanted = msgpack.decode(request.body, type=FindRequest)
+        reply = await self._reply(wanted, hidden_from(self.context, request.sender))
         for chunk in chunks(msgpack.encode(reply)):
             yield chunk
 

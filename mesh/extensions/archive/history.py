@@ -56,7 +56,7 @@ class ArchiveList(list[ArchiveRow]):
     archives: int = 0
 
 
-class Question(Struct, array_like=True, frozen=True):
+class FindRequest(Struct, array_like=True, frozen=True):
     """``asked``: the database that the asker reads itself, or ""."""
 
     query: ArchiveQuery
@@ -124,7 +124,7 @@ async def read_pages(
 class Search:
     """One query to all members. ``here`` answers for this node, and ``asked`` is the database that it reads."""
 
-    def __init__(self, context: Context, here: Callable[[Question], Awaitable[Reply]], asked: str) -> None:
+    def __init__(self, context: Context, here: Callable[[FindRequest], Awaitable[Reply]], asked: str) -> None:
         self._context, self._here, self._asked = context, here, asked
         self._silent: dict[str, None] = {}
         self._members: list[NodeId] = []  # that have an archive, and have answered so far
@@ -157,16 +157,16 @@ class Search:
         with suppress(MeshError, TimeoutError, ValueError):
             async with asyncio.timeout(MEMBER_S):
                 if member == context.id:
-                    return await self._here(Question(query, ""))
-                question = encode(Question(query, self._asked))
+                    return await self._here(FindRequest(query, ""))
+                request = encode(FindRequest(query, self._asked))
                 with suppress(AnswerLost, TimeoutError):
                     async with asyncio.timeout(None if context.is_linked(member) else RELAYED_S):
-                        return await self._read(member, question)
-                return await self._read(member, question)
+                        return await self._read(member, request)
+                return await self._read(member, request)
         return Reply(has_archive=False, silent=(name,))
 
-    async def _read(self, member: NodeId, question: bytes) -> Reply:
-        async with aclosing(messages(self._context.node.stream(member, FIND, question))) as replies:
+    async def _read(self, member: NodeId, request: bytes) -> Reply:
+        async with aclosing(messages(self._context.node.stream(member, FIND, request))) as replies:
             return msgspec.msgpack.decode(await anext(replies, b""), type=Reply)
 
     async def _shown(self, page: list[ArchiveRow]) -> list[ArchiveRow]:

@@ -19,6 +19,7 @@ from mesh.base.durations import to_seconds
 from mesh.base.errors import MeshError
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
+from mesh.extensions.blobs.batcher import PATIENCE_S
 from mesh.extensions.blobs.cache import BlobCache
 from mesh.extensions.blobs.chunks import Fingerprint, is_name
 from mesh.extensions.blobs.download import Download
@@ -26,7 +27,6 @@ from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.extensions.blobs.lookup import Lookup, locate
 from mesh.extensions.blobs.names import DELETED, LIST
-from mesh.extensions.blobs.questions import PATIENCE_S
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
@@ -194,13 +194,13 @@ class Blobs:
         members = [*dict.fromkeys(placement.keepers(id, COPIES) + sorted(holders))]
         needs_disk = any(map(has_disk, [*found.answers, *members]))
         first = [each for each in members if has_disk(each) or not needs_disk]
-        question = Extend(header, 0, b"", [FIRST], now)
-        answers = await shard.questions.ask_all(first, question)
+        request = Extend(header, 0, b"", [FIRST], now)
+        answers = await shard.batcher.ask_all(first, request)
         if not any(each.code == DONE for each in answers.values()):
             if not first or len(answers) < len(first):
                 raise KeepersUnreachable(id, first or placement.away)
             raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
-        await shard.questions.ask_all([each for each in members if each not in first], question)
+        await shard.batcher.ask_all([each for each in members if each not in first], request)
         others = [peer.id for peer in self._context.peers.values() if peer.is_present and peer.id != self._context.id]
         await asyncio.gather(self._cache.discard(id), *(self._report_delete(member, id) for member in others))
         return True

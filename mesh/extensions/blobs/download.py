@@ -8,10 +8,10 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 
 from mesh.base.errors import MeshError
+from mesh.extensions.blobs.batcher import Outcome
 from mesh.extensions.blobs.chunks import SMALL_BYTES, unpack
 from mesh.extensions.blobs.log import FIRST, chained
 from mesh.extensions.blobs.lookup import PAUSES_S, Lookup, locate
-from mesh.extensions.blobs.questions import Outcome
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.wire import Header, Line, Read
 from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable
@@ -86,10 +86,10 @@ class Download:
         raise KeepersUnreachable(self._id, silent or self._members)
 
     def _ask(self, member: NodeId, after: int) -> asyncio.Future[Outcome]:
-        question = Read(self._id, after, is_single=True)
+        request = Read(self._id, after, is_single=True)
         if self._is_small:  # it hardly loads the link, so it need not wait behind large blobs
-            return start_later(self._shard.questions.ask_unqueued(member, question), "part of a blob")
-        return self._shard.reading.ask(member, question)
+            return start_later(self._shard.batcher.ask_unqueued(member, request), "part of a blob")
+        return self._shard.reading.ask(member, request)
 
     def _forget(self) -> None:
         while self._coming:

@@ -39,7 +39,7 @@ class BlobsExtension(Extension):
             "blob_requests",
             "bytes",
             "Requests about blobs for one keeper. At the limit they fail for that keeper.",
-            lambda: self._shard.questions.fill() if self._shard else EMPTY,
+            lambda: self._shard.batcher.fill() if self._shard else EMPTY,
         )
 
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""Answers the questions to a keeper: uploads, capacity, tombstones, and copies with damaged parts."""
+"""Answers the requests to a keeper: uploads, capacity, tombstones, and copies with damaged parts."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ from mesh.extensions.blobs.wire import (
     Create,
     Extend,
     Header,
+    KeeperRequest,
     Line,
     Offer,
-    Question,
     Read,
     Version,
     encode,
@@ -58,7 +58,7 @@ TOMBSTONES_MAX = 20_000  # on one keeper, about 12 MB of memory; beyond it, the 
 
 
 class Keeper:
-    """Answers questions about the blobs of one node. A damaged copy continues to serve its intact parts."""
+    """Answers requests about the blobs of one node. A damaged copy continues to serve its intact parts."""
 
     def __init__(self, store: RecordStore, clock: Callable[[], int]) -> None:
         self._store = store
@@ -69,14 +69,14 @@ class Keeper:
         self._pruned_ms = 0  # tombstones that expire before this time were removed because there were too many
         self.hand_overs = 0  # offers of stopping members, which rely on the copies here from then on
 
-    async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
+    async def ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
         """Return the answers once their changes are on disk. If that fails, each write is answered with ``FULL``."""
         try:
             async with self._turn:
-                if len(questions) == 1 and isinstance(questions[0], Append):
-                    await self._wait_for_earlier_parts(questions[0])
+                if len(requests) == 1 and isinstance(requests[0], Append):
+                    await self._wait_for_earlier_parts(requests[0])
                 self._bytes_left = PAGE_BYTES_MAX
-                answers = [await self._answer(question, asker) for question in questions]
+                answers = [await self._answer(request, asker) for request in requests]
             await self._store.buffer.written()
             return answers
         except StorageFault:
@@ -84,8 +84,8 @@ class Keeper:
                 raise
         async with self._turn:
             return [
-                await self._answer(question, asker) if isinstance(question, Read | Offer) else Answer(FULL)
-                for question in questions
+                await self._answer(request, asker) if isinstance(request, Read | Offer) else Answer(FULL)
+                for request in requests
             ]
 
     async def drop(self, known: Header, hand_overs: int | None = None) -> bool:
@@ -100,24 +100,24 @@ class Keeper:
                 self._store.remove(header)
             return True
 
-    async def _answer(self, question: Question, asker: NodeId) -> Answer:
-        if isinstance(question, Offer):
-            return await self._choose(question, asker)
-        id = question.header.id if isinstance(question, Extend) else question.id
+    async def _answer(self, request: KeeperRequest, asker: NodeId) -> Answer:
+        if isinstance(request, Offer):
+            return await self._choose(request, asker)
+        id = request.header.id if isinstance(request, Extend) else request.id
         with suppress(StorageFault):  # an entry is damaged, which the store has reported
             header = await self._store.header(id)
-            match question:
+            match request:
                 case Read(is_single=True):
-                    return await self._read_part(id, header, question.after + 1)
+                    return await self._read_part(id, header, request.after + 1)
                 case Read():
-                    answer = Answer(MISSING) if header is None else await self._read(header, question.after)
+                    answer = Answer(MISSING) if header is None else await self._read(header, request.after)
                     return replace(answer, is_damaged=id in self._store.damaged, now_ms=self._clock())
                 case Create():
-                    return await self._reserve(question, header, asker)
+                    return await self._reserve(request, header, asker)
                 case Extend():
-                    return await self._extend(question, header, asker)
+                    return await self._extend(request, header, asker)
                 case Append() if header is not None:
-                    return await self._receive(header, question, asker)
+                    return await self._receive(header, request, asker)
         return Answer(MISSING)
 
     def _use(self, id: str) -> None:

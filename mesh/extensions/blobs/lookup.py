@@ -28,7 +28,7 @@ class Lookup:
     @classmethod
     async def ask(cls, shard: Shard, id: str, members: Sequence[NodeId]) -> Lookup:
         """Ask ``members`` for their headers."""
-        answers = await shard.questions.ask_all(members, Read(id, -1))
+        answers = await shard.batcher.ask_all(members, Read(id, -1))
         return cls(answers, [each for each in members if each not in answers])
 
     @property

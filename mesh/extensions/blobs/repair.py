@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from mesh.base.errors import HandlerFailed, MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
+from mesh.extensions.blobs.batcher import BlobBatcher
 from mesh.extensions.blobs.keeper import PAGE_BYTES_MAX, Keeper
 from mesh.extensions.blobs.log import (
     FIRST,
@@ -34,7 +35,6 @@ from mesh.extensions.blobs.log import (
     with_delete,
 )
 from mesh.extensions.blobs.placement import Placement
-from mesh.extensions.blobs.questions import QuestionBatcher
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 from mesh.transport.backoff import Backoff
@@ -89,7 +89,7 @@ class Repair:
         context: Context,
         store: RecordStore,
         keeper: Keeper,
-        questions: QuestionBatcher,
+        batcher: BlobBatcher,
         placement: Placement,
         before_move: Callable[[str], Awaitable[None]],
     ) -> None:
@@ -97,7 +97,7 @@ class Repair:
         self._me = context.id
         self._store = store
         self._keeper = keeper
-        self._questions = questions
+        self._batcher = batcher
         self._placement = placement
         self._before_move = before_move  # gets the id of a surplus copy
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
@@ -110,7 +110,7 @@ class Repair:
 
     async def _push(self, id: str, member: NodeId) -> Outcome:
         """Make the copy of ``member`` at least as good as the one here."""
-        answer = await self._questions.ask(member, Read(id, -1))
+        answer = await self._batcher.ask(member, Read(id, -1))
         failures = 0
         sent = 0
         while isinstance(answer, Answer) and answer.code != FULL and failures < FAILURES_MAX:
@@ -120,7 +120,7 @@ class Repair:
                 return Outcome.PENDING
             if theirs is not None and _is_obsolete(mine, theirs):
                 if is_tombstone(mine) and last_delete(mine) > last_delete(theirs):  # that copy has to carry it on
-                    answer = await self._questions.ask(member, Extend(mine, 0, b"", [FIRST], self._context.now_ms()))
+                    answer = await self._batcher.ask(member, Extend(mine, 0, b"", [FIRST], self._context.now_ms()))
                     if not isinstance(answer, Answer) or answer.code != DONE:
                         break
                 await self._keeper.drop(mine)
@@ -129,7 +129,7 @@ class Repair:
                 page = await self._page(mine, theirs)
             except StorageFault:
                 return Outcome.PENDING
-            answer = await self._questions.ask(member, page)
+            answer = await self._batcher.ask(member, page)
             is_taken = isinstance(answer, Answer) and answer.code == DONE
             failures += not is_taken or page.after < sent
             sent = page.after + len(page.lines)
@@ -187,7 +187,7 @@ class Repair:
     async def _outcomes(self, member: NodeId, headers: list[Header], sweep: Sweep) -> list[Outcome]:
         """Send a member what it lacks of these records, and return the outcome for each."""
         offer = Offer([*map(version, headers)], self._context.now_ms(), sweep.is_hand_over)
-        answer = None if member in sweep.silent else await self._questions.ask(member, offer)
+        answer = None if member in sweep.silent else await self._batcher.ask(member, offer)
         if not isinstance(answer, Answer):
             return [Outcome.SILENT] * len(headers)
         wanted = set(answer.wanted)

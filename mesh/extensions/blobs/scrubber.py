@@ -186,7 +186,7 @@ class Scrubber:
             return FIRST
         for member in dict.fromkeys(self._shard.placement.order(id) + self._shard.placement.here):
             if member != self._context.id:
-                answer = await self._shard.questions.ask_unqueued(member, Read(id, seq - 1, is_single=True))
+                answer = await self._shard.batcher.ask_unqueued(member, Read(id, seq - 1, is_single=True))
                 if isinstance(answer, Answer) and answer.lines:
                     return answer.lines[0]
         return None

@@ -9,17 +9,17 @@ from contextlib import suppress
 
 from mesh.base.errors import Closed, MeshError, StorageFault
 from mesh.core.extension import Context
+from mesh.extensions.blobs.batcher import BlobBatcher
 from mesh.extensions.blobs.keeper import Keeper
 from mesh.extensions.blobs.listing import pages
 from mesh.extensions.blobs.log import is_complete
 from mesh.extensions.blobs.names import ASK, LIST, STORE
 from mesh.extensions.blobs.placement import Placement
-from mesh.extensions.blobs.questions import QuestionBatcher
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.repair import Repair
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.window import READING, SENDING, Windows
-from mesh.extensions.blobs.wire import Answer, Header, Question, Read, decode_questions
+from mesh.extensions.blobs.wire import Answer, Header, KeeperRequest, Read, decode_requests
 from mesh.extensions.storage.batcher import encode_reply
 from mesh.extensions.storage.clock_steps import KeeperClock
 from mesh.messaging.content.received import Request
@@ -53,11 +53,11 @@ class Shard:
             on_damage=self.restore_due.set,
             on_tombstone=self._on_tombstone,
         )
-        self.questions = QuestionBatcher(context, ASK, self._ask)
-        self.sending = Windows(self.questions.ask_unqueued, SENDING)
-        self.reading = Windows(self.questions.ask_unqueued, READING)
+        self.batcher = BlobBatcher(context, ASK, self._ask)
+        self.sending = Windows(self.batcher.ask_unqueued, SENDING)
+        self.reading = Windows(self.batcher.ask_unqueued, READING)
         self.keeper = Keeper(self.store, self._clock.now_ms)
-        self.repair = Repair(context, self.store, self.keeper, self.questions, self.placement, before_move)
+        self.repair = Repair(context, self.store, self.keeper, self.batcher, self.placement, before_move)
         context.serve(LIST, self._on_list)
         self.placement.on_change.add(self._members_changed.set)
         self._writing = context.spawn(self.store.buffer.run(), "disk of kept blobs")
@@ -96,23 +96,23 @@ class Shard:
                 return True
         return False
 
-    async def answer(self, request: Request[bytes]) -> bytes:
-        """Answer the questions of another node."""
-        questions = decode_questions(request.body)
-        if not all(isinstance(each, Read) for each in questions):
-            self.context.rights.require(WRITE_BLOBS, request.sender)
+    async def answer(self, batch: Request[bytes]) -> bytes:
+        """Answer the requests of another node."""
+        requests = decode_requests(batch.body)
+        if not all(isinstance(each, Read) for each in requests):
+            self.context.rights.require(WRITE_BLOBS, batch.sender)
         try:
-            return encode_reply(await self._ask(questions, request.sender))
+            return encode_reply(await self._ask(requests, batch.sender))
         except StorageFault:
             if self.store.buffer.has_ended:
                 raise Closed("what is kept here") from None
             raise
 
-    async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
+    async def _ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
         await self.loaded.wait()
-        if self.placement.is_leaving and not all(isinstance(each, Read) for each in questions):
+        if self.placement.is_leaving and not all(isinstance(each, Read) for each in requests):
             raise Closed("writing to this keeper", "the node stops")  # also for an offer: its copies do not count
-        return await self.keeper.ask(questions, asker)
+        return await self.keeper.ask(requests, asker)
 
     def _on_tombstone(self) -> None:
         self.repair.sweep_soon()
@@ -142,7 +142,7 @@ class Shard:
             except MeshError as wrong:
                 log.warning("repairing copies failed, and is tried again soon: %s", wrong)
 
-    async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:
+    async def _on_list(self, batch: Request[str]) -> AsyncIterator[bytes]:
         await self.loaded.wait()
         async for page in pages(self.store.headers()):
             yield page

@@ -9,10 +9,10 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 
+from mesh.extensions.blobs.batcher import Outcome
 from mesh.extensions.blobs.chunks import SMALL_BYTES, Fingerprint, pack
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete, is_tombstone, with_delete
 from mesh.extensions.blobs.lookup import PAUSES_S, Lookup
-from mesh.extensions.blobs.questions import Outcome
 from mesh.extensions.blobs.repair import renewal
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Source
@@ -42,7 +42,7 @@ QUIET_POLLS = 4  # … and take over after this many polls without progress
 class _Part:
     """A part in flight, and the outcome at each member that it was sent to."""
 
-    question: Append
+    request: Append
     outcomes: dict[NodeId, asyncio.Future[Outcome]]
 
     def withdraw(self) -> None:
@@ -140,7 +140,7 @@ class Upload:
         if members:
             header = self._header()
             header.seq = self._name.parts + 1
-            await self._shard.questions.ask_all(members, Extend(header, header.seq, b"", [], header.closed_ms))
+            await self._shard.batcher.ask_all(members, Extend(header, header.seq, b"", [], header.closed_ms))
 
     def _header(self) -> Header:
         """The header of a copy that this put completes now, without its log."""
@@ -155,7 +155,7 @@ class Upload:
         """Count the intact copies among these answers, once they have the epoch and the expiry of this put."""
         mine = self._header()
         asked = {
-            member: self._shard.questions.ask(member, renewal(each.header, mine, mine.closed_ms))
+            member: self._shard.batcher.ask(member, renewal(each.header, mine, mine.closed_ms))
             for member, each in answers.items()
             if each.header is not None and _is_sound(each) and member in self._placement.pool
         }
@@ -182,8 +182,8 @@ class Upload:
         return [member for member, each in answers.items() if each.code == DONE and not _is_sound(each)]
 
     async def _create(self, members: list[NodeId]) -> dict[NodeId, Answer]:
-        question = Create(BLOB, self._id, self._copies, b"", self._head, self._size)
-        return await self._shard.questions.ask_all(members, question)
+        request = Create(BLOB, self._id, self._copies, b"", self._head, self._size)
+        return await self._shard.batcher.ask_all(members, request)
 
     async def _bodies(self) -> AsyncGenerator[bytes, None]:
         """Yield the parts as they are stored."""
@@ -212,18 +212,18 @@ class Upload:
                     if not targets:
                         return
                     times = self._times() if is_last else (0, 0)
-                    question = Append(self._id, self._epoch, seq, chain, [body], self._head, *times)
-                    in_flight.append(self._begin(targets, question))
+                    request = Append(self._id, self._epoch, seq, chain, [body], self._head, *times)
+                    in_flight.append(self._begin(targets, request))
                     chain = chained(chain, self._epoch, [body])[0].chain
             self._stored.update(await self._confirm(targets, in_flight, 0))
         finally:
             for part in in_flight:
                 part.withdraw()
 
-    def _begin(self, targets: list[NodeId], question: Append) -> _Part:
-        # Small blobs are cheaper in batches, with many in one request.
-        sender = self._shard.questions if self._name.size <= SMALL_BYTES else self._shard.sending
-        return _Part(question, {member: sender.ask(member, question) for member in targets})
+    def _begin(self, targets: list[NodeId], request: Append) -> _Part:
+        # Small blobs are cheaper in batches.
+        sender = self._shard.batcher if self._name.size <= SMALL_BYTES else self._shard.sending
+        return _Part(request, {member: sender.ask(member, request) for member in targets})
 
     async def _confirm(self, targets: list[NodeId], in_flight: deque[_Part], parts_max: int) -> list[NodeId]:
         """Wait until at most ``parts_max`` parts are in flight. Returns the targets that have stored the others."""
@@ -237,7 +237,7 @@ class Upload:
             if missed := [member for member in targets if member not in answers]:
                 # A keeper refuses all parts after one that was lost or overtaken, so send no new ones for now.
                 parts_max = 0
-                answers |= await self._append_again(missed, part.question)
+                answers |= await self._append_again(missed, part.request)
             in_flight.popleft().withdraw()
             codes = {member: answer.code for member, answer in answers.items()}
             self._failed += [member for member in targets if codes.get(member) != DONE]
@@ -246,14 +246,14 @@ class Upload:
             targets = [member for member in targets if codes.get(member) == DONE]
         return targets
 
-    async def _append_again(self, targets: list[NodeId], question: Append) -> dict[NodeId, Answer]:
+    async def _append_again(self, targets: list[NodeId], request: Append) -> dict[NodeId, Answer]:
         """A slow target is asked again while it is a member, which costs less than to send it all again."""
         answers: dict[NodeId, Answer] = {}
         for pause in (0.0, *PAUSES_S):
             if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):
                 break
             await asyncio.sleep(pause)
-            answers |= await self._shard.questions.ask_all(silent, question)
+            answers |= await self._shard.batcher.ask_all(silent, request)
         return answers
 
     async def _wait_for_other_upload(self) -> None:

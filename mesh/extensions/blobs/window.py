@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from mesh.base.errors import MeshError
-from mesh.extensions.blobs.questions import PATIENCE_S, Outcome
-from mesh.extensions.blobs.wire import Question
+from mesh.extensions.blobs.batcher import PATIENCE_S, Outcome
+from mesh.extensions.blobs.wire import KeeperRequest
 from mesh.extensions.storage.batcher import ANSWERED_S
 from mesh.transport.identity import NodeId
 from mesh.transport.tasks import start_later
@@ -29,7 +29,7 @@ class WindowLimits:
     delay_s: float
 
 
-# Other questions wait behind the parts that are sent, and must not take the keeper for a slow one.
+# Other requests wait behind the parts that are sent, and must not take the keeper for a slow one.
 SENDING = WindowLimits(parts_first=1, parts_max=16, delay_s=0.4 * PATIENCE_S)
 READING = WindowLimits(parts_first=8, parts_max=64, delay_s=ANSWERED_S / 4)
 
@@ -40,40 +40,40 @@ class _Window:
 
     size: float
     in_flight: int = 0
-    waiting: deque[tuple[Question, asyncio.Future[Outcome]]] = field(default_factory=deque)
+    waiting: deque[tuple[KeeperRequest, asyncio.Future[Outcome]]] = field(default_factory=deque)
 
 
 class Windows:
     """One window for each keeper with parts in flight. An idle one is dropped, since its link may change."""
 
-    def __init__(self, ask: Callable[[NodeId, Question], Awaitable[Outcome]], limits: WindowLimits) -> None:
+    def __init__(self, ask: Callable[[NodeId, KeeperRequest], Awaitable[Outcome]], limits: WindowLimits) -> None:
         self._ask = ask
         self._limits = limits
         self._windows: dict[NodeId, _Window] = {}
 
-    def ask(self, member: NodeId, question: Question) -> asyncio.Future[Outcome]:
-        """Send ``question`` after the earlier ones, once the window allows it. Cancel the result to withdraw it."""
+    def ask(self, member: NodeId, request: KeeperRequest) -> asyncio.Future[Outcome]:
+        """Send ``request`` after the earlier ones, once the window allows it. Cancel the result to withdraw it."""
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         window = self._windows.setdefault(member, _Window(self._limits.parts_first))
-        window.waiting.append((question, outcome))
+        window.waiting.append((request, outcome))
         self._fill(member, window)
         return outcome
 
     def _fill(self, member: NodeId, window: _Window) -> None:
         while window.waiting and window.in_flight < window.size:
-            question, outcome = window.waiting.popleft()
+            request, outcome = window.waiting.popleft()
             if not outcome.done():
                 window.in_flight += 1
-                request = start_later(self._request(member, window, question, window.in_flight), "part of a blob")
-                request.add_done_callback(partial(self._on_done, member, window, outcome))
+                sending = start_later(self._request(member, window, request, window.in_flight), "part of a blob")
+                sending.add_done_callback(partial(self._on_done, member, window, outcome))
         if not window.in_flight:
             del self._windows[member]
 
-    async def _request(self, member: NodeId, window: _Window, question: Question, position: int) -> Outcome:
+    async def _request(self, member: NodeId, window: _Window, request: KeeperRequest, position: int) -> Outcome:
         """``position`` counts the parts in flight, including this one."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        answer = await self._ask(member, question)
+        answer = await self._ask(member, request)
         took_s = max(loop.time() - began, 1e-6)
         fitting = position * self._limits.delay_s / took_s  # the parts that this rate delivers in time
         if isinstance(answer, MeshError):
@@ -89,13 +89,13 @@ class Windows:
         return answer
 
     def _on_done(
-        self, member: NodeId, window: _Window, outcome: asyncio.Future[Outcome], request: asyncio.Task[Outcome]
+        self, member: NodeId, window: _Window, outcome: asyncio.Future[Outcome], sending: asyncio.Task[Outcome]
     ) -> None:
         window.in_flight -= 1
-        if request.cancelled() or outcome.done():
+        if sending.cancelled() or outcome.done():
             outcome.cancel()
-        elif (error := request.exception()) is not None:
+        elif (error := sending.exception()) is not None:
             outcome.set_exception(error)
         else:
-            outcome.set_result(request.result())
+            outcome.set_result(sending.result())
         self._fill(member, window)

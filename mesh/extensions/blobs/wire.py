@@ -140,13 +140,13 @@ class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
     is_hand_over: bool = False
 
 
-Question: TypeAlias = Create | Append | Read | Extend | Offer
+KeeperRequest: TypeAlias = Create | Append | Read | Extend | Offer
 
 DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL = range(7)  # 7 is ``batcher.LATER``
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
-    """The result of a question, and the chain of the log at the entry that it concerns.
+    """The result of a request, and the chain of the log at the entry that it concerns.
 
     The record is included if it was requested, or if it differs from what the sender assumed. ``more`` means that
     further entries follow. ``is_damaged`` means that the keeper's copy of a blob cannot be read in full.
@@ -165,7 +165,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
 
 
 encode = msgspec.msgpack.Encoder().encode
-decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
+decode_requests = msgspec.msgpack.Decoder(list[KeeperRequest]).decode
 decode_answers = msgspec.msgpack.Decoder(list[Answer]).decode
 decode_headers = msgspec.msgpack.Decoder(list[Header]).decode
 decode_row = msgspec.msgpack.Decoder(Row).decode

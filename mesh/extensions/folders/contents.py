@@ -102,4 +102,4 @@ class Contents:
         now = self._context.now_ms()
         header = tombstone(Header(BLOB, blob.id, blob.copies, (stamp, "")), now + TOMBSTONE_MS)
         holders = self._shard.placement.holders(blob.id, max(blob.copies, COPIES))
-        await self._shard.questions.ask_all(holders, Extend(header, 0, b"", [FIRST], now))
+        await self._shard.batcher.ask_all(holders, Extend(header, 0, b"", [FIRST], now))

@@ -66,7 +66,7 @@ async def answer(shard: Shard, sender: NodeId, body: bytes) -> bytes:
     now = max(1, shard.context.now_ms())
 
     async def renew_copy(blob: str) -> int:
-        found = await shard.questions.ask(me, Read(blob, -1))
+        found = await shard.batcher.ask(me, Read(blob, -1))
         if not isinstance(found, Answer) or found.is_damaged:
             return NEEDS_PUT
         if found.header is None:
@@ -74,7 +74,7 @@ async def answer(shard: Shard, sender: NodeId, body: bytes) -> bytes:
         if not is_complete(found.header):
             return NEEDS_PUT
         wanted = Header(BLOB, blob, request.copies, (request.stamp, str(sender)), closed_ms=now, until_ms=FOREVER_MS)
-        done = await shard.questions.ask(me, renewal(found.header, wanted, now))
+        done = await shard.batcher.ask(me, renewal(found.header, wanted, now))
         return RENEWED if isinstance(done, Answer) and done.code == DONE and is_complete(done.header) else NEEDS_PUT
 
     return bytes(await asyncio.gather(*map(renew_copy, request.blobs)))

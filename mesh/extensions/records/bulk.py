@@ -177,8 +177,8 @@ class Bulk:
                     won.append(header)
             return won
 
-        question = replace(many, marks=pack(headers))
-        answers = await self._client.poll(asked, question, lambda so_far: accepted(so_far) == headers, with_grace=True)
+        request = replace(many, marks=pack(headers))
+        answers = await self._client.poll(asked, request, lambda so_far: accepted(so_far) == headers, with_grace=True)
         return accepted(answers), answers
 
 

@@ -1,4 +1,4 @@
-"""A keeper's side of ``bulk``: finds the copies that marks name, and asks the usual question for each."""
+"""A keeper's side of ``bulk``: finds the copies that marks name, and makes the usual request for each."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from mesh.extensions.records.wire import (
     Commit,
     Fetch,
     Header,
+    KeeperRequest,
     Kind,
     Line,
     Many,
     Phase,
-    Question,
     Row,
     Tail,
 )
@@ -75,7 +75,7 @@ class BulkAnswers:
         return None
 
     async def apply(
-        self, many: Many, ask: Callable[[Question], Awaitable[Answer]], check: Callable[[str], object]
+        self, many: Many, ask: Callable[[KeeperRequest], Awaitable[Answer]], check: Callable[[str], object]
     ) -> Answer:
         """``check`` is called with the key of each copy that may lack a change of keepers."""
         if many.phase is Phase.CLAIM and self._departure.abstains(many.config):
@@ -89,12 +89,12 @@ class BulkAnswers:
                 results.append(OUT_OF_STEP)
                 check(row.header.key)
             else:
-                answer = await ask(_question_for(row.header, many))
+                answer = await ask(_request_for(row.header, many))
                 results.append(answer.code)
         return Answer(Code.DONE, results=tuple(results))
 
 
-def _question_for(header: Header, many: Many) -> Question:
+def _request_for(header: Header, many: Many) -> KeeperRequest:
     match many.phase:
         case Phase.PREPARE:
             return Fetch(header.key, header.config.members, is_new=True)

@@ -1,4 +1,4 @@
-"""Asks several keepers the same question, and collects their answers."""
+"""Sends the same request to several keepers, and collects their answers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
 from mesh.extensions.records.log import Answers, best_of, code_of, copies_in, is_majority
 from mesh.extensions.records.members import COPIES, Members
-from mesh.extensions.records.wire import Answer, Code, Config, Question, Read, encode, id_of
+from mesh.extensions.records.wire import Answer, Code, Config, KeeperRequest, Read, encode, id_of
 from mesh.extensions.storage.batcher import LINGER_S, Batcher
 from mesh.transport.identity import NodeId
 
@@ -20,18 +20,18 @@ NOT_SENT = Answer(Code.REFUSED)
 
 
 class Client:
-    """Sends questions to present members only. If a request fails, its member has no answer, and nothing is raised."""
+    """Sends requests to present members only. If a request fails, its member has no answer, and nothing is raised."""
 
-    def __init__(self, batcher: Batcher[Question, Answer], members: Members) -> None:
+    def __init__(self, batcher: Batcher[KeeperRequest, Answer], members: Members) -> None:
         self._batcher = batcher
         self.members = members
         self.is_closed = False
 
-    def send(self, member: bytes, question: Question, raw: bytes = b"") -> None:
-        """Ask one member, and ignore its answer. ``raw`` is the encoded question, if the caller has it."""
+    def send(self, member: bytes, request: KeeperRequest, raw: bytes = b"") -> None:
+        """Ask one member, and ignore its answer. ``raw`` is the encoded request, if the caller has it."""
         node = self._node_if_present(member)
         if node is not None:
-            self._batcher.send(node, question, raw)
+            self._batcher.send(node, request, raw)
 
     def _node_if_present(self, member: bytes) -> NodeId | None:
         peer = self.members.peer(member)
@@ -39,15 +39,15 @@ class Client:
             return None
         return peer.id
 
-    async def ask(self, member: bytes, question: Question) -> Answer | None:
+    async def ask(self, member: bytes, request: KeeperRequest) -> Answer | None:
         """Return the answer of one member, if it gives one. Raises ``Closed``."""
-        answers = await self.poll((member,), question)
+        answers = await self.poll((member,), request)
         return answers.get(member)
 
     async def poll(
         self,
         members: Iterable[bytes],
-        question: Question,
+        request: KeeperRequest,
         enough: Callable[[Answers], object] | None = None,
         *,
         with_grace: bool = False,
@@ -55,10 +55,10 @@ class Client:
     ) -> Answers:
         """Return the answers of ``members`` when all requests have ended, or as soon as the answers are ``enough``.
 
-        ``with_grace`` gives the remaining members ``GRACE_S`` more. The question to the member ``reserve`` is deferred,
+        ``with_grace`` gives the remaining members ``GRACE_S`` more. The request to the member ``reserve`` is deferred,
         unless another member refuses. Raises ``Closed``.
         """
-        raw = encode(question)
+        raw = encode(request)
         ask_reserve = None if reserve is None else partial(self._batcher.flush, NodeId(reserve))
         poll = _Poll(enough, self._is_late if with_grace else None, ask_reserve)
         asked = []
@@ -70,7 +70,7 @@ class Client:
         # A send can fail at once. That would end the poll if the other members were not pending yet.
         on_answer = poll.on_answer
         for member, node in asked:
-            self._batcher.send(node, question, raw, partial(on_answer, member), is_deferred=member == reserve)
+            self._batcher.send(node, request, raw, partial(on_answer, member), is_deferred=member == reserve)
         if asked:
             await poll.done
         if self.is_closed:
@@ -131,7 +131,7 @@ def _is_conclusive(answers: Answers) -> bool:
 
 
 class _Poll:
-    """One question under way to several members. Without ``is_late`` it has no grace period."""
+    """One request under way to several members. Without ``is_late`` it has no grace period."""
 
     __slots__ = ("_enough", "_is_late", "_on_refusal", "_timer", "answers", "done", "pending")
 

@@ -1,4 +1,4 @@
-"""One node's copies of records: answers questions about them, by the rules in ``log``.
+"""One node's copies of records: answers requests about them, by the rules in ``log``.
 
 A copy is *unverified* until this node has compared it with the other keepers (``reconciler``), and does not vote.
 All open copies are unverified after a start, since the disk may be a restored backup that has forgotten its votes. So
@@ -44,13 +44,13 @@ from mesh.extensions.records.wire import (
     Fetch,
     Find,
     Header,
+    KeeperRequest,
     Kind,
     Lacks,
     Line,
     Many,
     Note,
     Offer,
-    Question,
     Read,
     Resume,
     Row,
@@ -71,7 +71,7 @@ FOUND_MAX = 4  # headers in the answer to a ``Find``
 SKIPPED_PART_BYTES = 4 << 10  # a part that is left out is still read from disk, so it counts this much in a page
 DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
 EVICTS_FROM = 0.5  # of its limit: a keeper that holds more may have evicted sealed records
-UNSYNCED = (Commit, Changed, Time, Stays)  # questions whose answers do not wait for the disk
+UNSYNCED = (Commit, Changed, Time, Stays)  # requests whose answers do not wait for the disk
 
 DONE = Answer(Code.DONE)
 REFUSED = Answer(Code.REFUSED)
@@ -95,7 +95,7 @@ class CopyRepair(Protocol):
 
 
 class Keeper:
-    """The acceptor of Paxos. It answers questions in the order in which they come.
+    """The acceptor of Paxos. It answers requests in the order in which they come.
 
     ``on_change`` is called with the keys of the copies that one write has changed or removed. ``on_status`` is called
     for a copy that was loaded, or may have been verified.
@@ -184,82 +184,82 @@ class Keeper:
         awaits_verification = key in self.unverified and self._context.clock() - self._context.began < JOIN_S
         return not awaits_verification and key not in self.doubted
 
-    async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
-        """Answer ``questions``. Raises ``StorageFault`` if writing failed: it is then unknown what was stored."""
+    async def ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
+        """Answer ``requests``. Raises ``StorageFault`` if writing failed: it is then unknown what was stored."""
         await self.loaded.wait()
         answers = []
         free_bytes = PAGE_BYTES_MAX
         async with self._lock:
-            for question in questions:
-                if not isinstance(question, Read):
-                    answer = await self._answer(question, asker)
-                elif free_bytes <= 0 and question.after >= 0:
+            for request in requests:
+                if not isinstance(request, Read):
+                    answer = await self._answer(request, asker)
+                elif free_bytes <= 0 and request.after >= 0:
                     answer = LATER
                 else:
-                    answer = await self.read(question, asker)
+                    answer = await self.read(request, asker)
                     for line in answer.lines:
                         free_bytes -= len(line.body) + LINE_OVERHEAD_BYTES
                 answers.append(answer)
-        if all(isinstance(question, UNSYNCED) for question in questions):
+        if all(isinstance(request, UNSYNCED) for request in requests):
             # What is committed stays so, whether this disk learns it or not.
             self.store.buffer.flush()
         else:
             # The asker counts on a promise or an accepted line, so it must survive a crash. The lock is free by now,
-            # so that the questions of many askers share one write.
+            # so that the requests of many askers share one write.
             await self.store.buffer.written()
         return answers
 
-    async def _answer(self, question: Question, asker: NodeId) -> Answer:
-        # These are most of all questions, so they skip the cases below.
-        if isinstance(question, (Append, Commit)) and self.fault is None:
-            return await self._answer_for_copy(question)
-        match question:
+    async def _answer(self, request: KeeperRequest, asker: NodeId) -> Answer:
+        # These are most of all requests, so they skip the cases below.
+        if isinstance(request, (Append, Commit)) and self.fault is None:
+            return await self._answer_for_copy(request)
+        match request:
             case Changed():
-                self._watches.wake(question.key, row=question.row)
+                self._watches.wake(request.key, row=request.row)
                 return DONE
             case Time():
                 return Answer(Code.DONE, ms=self._context.now_ms())
             case Stays():
                 return REFUSED if self._is_stopping() else DONE
             case Lacks():
-                return await self._on_lacks(question)
+                return await self._on_lacks(request)
             case Find(FIND_NOTHING.id):
-                return self.survivor.describe(await self._on_find(question.id), bytes(asker))
+                return self.survivor.describe(await self._on_find(request.id), bytes(asker))
             case Find():
-                return await self._on_find(question.id)
+                return await self._on_find(request.id)
             case Survey():
-                return await self._bulk.survey(question.marks)
+                return await self._bulk.survey(request.marks)
             case _ if self.fault is not None:
-                # All of the remaining questions lead to a write.
+                # All of the remaining requests lead to a write.
                 return REFUSED
             case Create():
-                return await self._on_create(question)
+                return await self._on_create(request)
             case Many():
-                return await self._bulk.apply(question, partial(self._answer, asker=asker), self._repair.check)
+                return await self._bulk.apply(request, partial(self._answer, asker=asker), self._repair.check)
             case Offer():
-                return await self._on_offer(question, asker)
-        assert not isinstance(question, Read)
-        return await self._answer_for_copy(question)
+                return await self._on_offer(request, asker)
+        assert not isinstance(request, Read)
+        return await self._answer_for_copy(request)
 
-    async def _answer_for_copy(self, question: Append | Commit | Claim | Note | Withdraw | Fetch | Resume) -> Answer:
-        row = self.store.open.get(question.key) or await self.store.row(question.key)
-        if isinstance(question, Fetch):
-            return self._on_fetch(row, question)
+    async def _answer_for_copy(self, request: Append | Commit | Claim | Note | Withdraw | Fetch | Resume) -> Answer:
+        row = self.store.open.get(request.key) or await self.store.row(request.key)
+        if isinstance(request, Fetch):
+            return self._on_fetch(row, request)
         if row is None:
-            return Answer(Code.GONE if self.store.was_removed(question.key) else Code.MISSING)
-        match question:
+            return Answer(Code.GONE if self.store.was_removed(request.key) else Code.MISSING)
+        match request:
             case Append():
-                return await self._on_append(row, question)
+                return await self._on_append(row, request)
             case Commit():
-                return await self._on_commit(row, question)
+                return await self._on_commit(row, request)
             case Claim():
-                return self._on_claim(row, question.ballot)
+                return self._on_claim(row, request.ballot)
             case Note():
-                return self._on_note(row, question)
+                return self._on_note(row, request)
             case Resume():
                 if row.header.is_restored:
                     self.store.put(row, replace(row.header, is_restored=False))
-                    self._repair.compare(question.key)
+                    self._repair.compare(request.key)
                 return DONE
             case Withdraw(unless_claimed=True) if row.header.promised:
                 return Answer(Code.FENCED)
@@ -272,29 +272,29 @@ class Keeper:
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
-    async def read(self, question: Read, asker: NodeId | None = None) -> Answer:
+    async def read(self, request: Read, asker: NodeId | None = None) -> Answer:
         """Answer a ``Read``. A reader on this node calls it directly, and waits neither for the lock nor for writes."""
         await self.loaded.wait()
-        key = question.key
+        key = request.key
         row = await self.store.row(key)
         if row is None:
             return Answer(await self._why_absent(key))
         header = row.header
-        if question.watch and asker is not None and not header.is_sealed:
-            self._watches.add_remote(key, bytes(asker), question.watch)
+        if request.watch and asker is not None and not header.is_sealed:
+            self._watches.add_remote(key, bytes(asker), request.watch)
         code = Code.UNVERIFIED if key in self.unverified else Code.DONE
         keep_ms = self.keep_ms(header) if header.is_sealed else 0
-        if not 0 <= question.after <= header.seq:
+        if not 0 <= request.after <= header.seq:
             return Answer(code, header, ms=keep_ms)
-        last = min(question.last or header.seq, header.seq)
+        last = min(request.last or header.seq, header.seq)
         term = None
         lines: list[Line] = []
         page_bytes = 0
         try:
-            term = await self._term(row, question.after)
-            for seq in range(question.after + 1, last + 1):
+            term = await self._term(row, request.after)
+            for seq in range(request.after + 1, last + 1):
                 line = await self._line(row, seq)
-                if line.kind is Kind.PART and not question.with_parts:
+                if line.kind is Kind.PART and not request.with_parts:
                     line = Line(line.term, Kind.PART)
                     page_bytes += SKIPPED_PART_BYTES
                 page_bytes += len(line.body) + LINE_OVERHEAD_BYTES
@@ -367,7 +367,7 @@ class Keeper:
     # -- writing -----------------------------------------------------------------------------------------------------
 
     async def _on_create(self, new: Create) -> Answer:
-        # A question can arrive twice. It must not reset the copy, or make the first ballot available again.
+        # A request can arrive twice. It must not reset the copy, or make the first ballot available again.
         if await self.store.row(new.key) is not None:
             return DONE
         if self.has_handed_over:
@@ -494,15 +494,15 @@ class Keeper:
             self._repair.compare(fetch.key, fetch.members, fetch.is_new)
         return Answer(Code.DONE if is_verified else Code.UNVERIFIED)
 
-    async def _on_lacks(self, question: Lacks) -> Answer:
+    async def _on_lacks(self, request: Lacks) -> Answer:
         index = self.store.index
-        if question.is_refill and not index.is_counted:
+        if request.is_refill and not index.is_counted:
             return LATER
         # The asker would rely on copies that are about to leave.
         if self._is_stopping():
             return REFUSED
-        names = question.names
-        if question.is_refill and index.size > EVICTS_FROM * bytes_max_of(self._context):
+        names = request.names
+        if request.is_refill and index.size > EVICTS_FROM * bytes_max_of(self._context):
             oldest = index.oldest()
             if oldest:
                 # Records that are older than all here would only be evicted again. Older ones have greater names.

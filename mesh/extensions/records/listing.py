@@ -139,7 +139,7 @@ class Listing:
 
         with suppress(MeshError, TimeoutError):
             async with asyncio.timeout(LIST_SILENT_S) as silence:
-                # A member serves lists only once it has opened its records, which any question makes it do.
+                # A member serves lists only once it has opened its records, which any request makes it do.
                 answer = await self._client.ask(member, FIND_NOTHING)
                 if answer is not None and answer.has_old:
                     received.has_old = True

@@ -1,4 +1,4 @@
-"""A *mark* names one copy of a record and its log in a few bytes, so that a question can be about many records.
+"""A *mark* names one copy of a record and its log in a few bytes, so that a request can be about many records.
 
 It has a checksum of the key, one of the content, and a digest of the whole. Only the digest decides whether two copies
 are equal. If checksums collide, a record is merely treated alone.

@@ -161,9 +161,9 @@ class RecordReader:
         damaged: dict[bytes, None] = {}
         for is_last_try in (False, True):
             last = self.header.seq if self.seq < self.header.seq else 0
-            question = Read(self.header.key, self.seq, last=last)
+            request = Read(self.header.key, self.seq, last=last)
             for member in self._sources:
-                answer = await self._ask(member, question)
+                answer = await self._ask(member, request)
                 if answer.code is Code.DAMAGED:
                     damaged[member] = None
                 elif answer.header is not None and rank(answer.header) >= rank(self.header):
@@ -175,10 +175,10 @@ class RecordReader:
             raise KeepersUnreachable(self.header.id, [NodeId(member) for member in damaged], why)
         raise self._members.unreachable(self.header.id, self._sources)
 
-    async def _ask(self, member: bytes, question: Read) -> Answer:
+    async def _ask(self, member: bytes, request: Read) -> Answer:
         if member == self._members.me:
-            return await self._keeper.read(question)
-        return await self._client.ask(member, question) or _NO_ANSWER
+            return await self._keeper.read(request)
+        return await self._client.ask(member, request) or _NO_ANSWER
 
     async def parts(self, first: int, count: int, term: tuple[int, int, int]) -> bytes:
         """Return the joined bodies of ``count`` lines of that term from ``first`` on. It may run beside other calls."""
@@ -192,8 +192,8 @@ class RecordReader:
                 members = list(copies_in(answers))
             for member in dict.fromkeys(members):
                 while len(bodies) < count:
-                    question = Read(key, after + len(bodies), with_parts=True, last=after + count)
-                    answer = await self._client.ask(member, question) or _NO_ANSWER
+                    request = Read(key, after + len(bodies), with_parts=True, last=after + count)
+                    answer = await self._client.ask(member, request) or _NO_ANSWER
                     # Number and term identify a line, so any copy will do. Another term means another value.
                     if not answer.lines or any(line.term != term for line in answer.lines):
                         break

@@ -57,18 +57,18 @@ from mesh.extensions.records.wire import (
     Fetch,
     Find,
     Header,
+    KeeperRequest,
     Kind,
     Line,
     Note,
     Place,
-    Question,
     Read,
     Resume,
     Time,
     Withdraw,
     decode_answers,
     decode_notices,
-    decode_questions,
+    decode_requests,
     encode,
     needs_answers,
 )
@@ -182,33 +182,33 @@ class Records:
         for key in keys:
             self.on_change(key)
 
-    async def answer(self, request: Request[bytes]) -> bytes:
+    async def answer(self, batch: Request[bytes]) -> bytes:
         """Answer another node. Raises ``Closed``."""
-        questions = decode_questions(request.body)
+        requests = decode_requests(batch.body)
         if self._context.rights.guard is not None:
             # Any write can replace all of a record, so there is one right for all of them.
-            only_reads = all(isinstance(question, Read | Find | Time) for question in questions)
+            only_reads = all(isinstance(request, Read | Find | Time) for request in requests)
             if not only_reads:
-                self._context.rights.require(WRITE_RECORDS, request.sender)
-        answers = await self._ask(questions, request.sender)
+                self._context.rights.require(WRITE_RECORDS, batch.sender)
+        answers = await self._ask(requests, batch.sender)
         return encode_reply(answers)
 
-    async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
+    async def _ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
         try:
-            return await self.keeper.ask(questions, asker)
+            return await self.keeper.ask(requests, asker)
         except StorageFault:
             # A write that the stop has interrupted may be on disk, and ``REFUSED`` would deny that.
             if self.keeper.store.buffer.has_ended:
                 raise Closed("the records of this node") from None
-            return [Answer(Code.REFUSED)] * len(questions)
+            return [Answer(Code.REFUSED)] * len(requests)
 
-    def _send_notices(self, member: NodeId, questions: Sequence[Question]) -> bool:
-        """Send these questions as one message without a reply, if that is possible. Return whether it was done."""
-        if needs_answers(questions):
+    def _send_notices(self, member: NodeId, requests: Sequence[KeeperRequest]) -> bool:
+        """Send these requests as one message without a reply, if that is possible. Return whether it was done."""
+        if needs_answers(requests):
             return False
         # Relays may lose a message, and only requests are confined to a private namespace.
         is_direct = self.namespace is None and self._context.is_linked(member)
-        return is_direct and self._context.send(member, NOTICES, encode(questions))
+        return is_direct and self._context.send(member, NOTICES, encode(requests))
 
     def on_notices(self, sender: NodeId, body: bytes) -> None:
         """Pass the notices of another node to the keeper."""
@@ -239,14 +239,14 @@ class Records:
         """Search for a record where a new one would be placed, then on all members. ``everywhere`` asks all at once."""
         await self._context.wait_for("first member")
         members = self.members
-        question = Find(id)
+        request = Find(id)
         answers: Answers = {}
         if not everywhere:
-            answers = await self._client.poll(members.place(id), question, _is_found_by_enough)
+            answers = await self._client.poll(members.place(id), request, _is_found_by_enough)
         if not _complete_copies(answers):
             # Records are not rebalanced, so one that was placed among other members can be anywhere.
             others = [member for member in members.present() if member not in answers]
-            answers |= await self._client.poll(others, question, _complete_copies, with_grace=everywhere)
+            answers |= await self._client.poll(others, request, _complete_copies, with_grace=everywhere)
         unanswered = [member for member in members.present() if code_of(member, answers) is not Code.DONE]
         successors = self._absent_successors(answers)
         header = _preferred(answers)
@@ -450,27 +450,27 @@ class Records:
         """Try one key and one set of keepers. ``shared`` is their place, if other nodes may use it too."""
         all_pages = list(pages([Line(CREATED, kind, body) for kind, body in bodies]))
         copies = 0
-        question: Create | Append
+        request: Create | Append
         asked_before: list[bytes] = []
         for lines in all_pages:
             # A record with a head counts as complete, and its task may start.
             page_head = head if lines is all_pages[-1] else b""
             if header.seq > 0:
-                question = Append(header.key, header.seq, CREATED, lines, page_head)
+                request = Append(header.key, header.seq, CREATED, lines, page_head)
             else:
                 is_repeat = shared is not None and self._may_have_ended(shared)
-                question = Create(header.key, header.config, lines, page_head, is_unique, is_repeat)
+                request = Create(header.key, header.config, lines, page_head, is_unique, is_repeat)
                 if is_unique:
                     # Creators of one id agree on the first keeper, which lets only one of them continue. If they asked
                     # all keepers at once, the votes could split so that none wins.
                     first = header.config.keepers[0]
                     was_present = self.members.is_present(first)
-                    answer = await self._client.ask(first, question)
+                    answer = await self._client.ask(first, request)
                     if answer is not None and answer.code is Code.OTHER:
                         return None
                     if was_present and (answer is None or answer.code is Code.DONE):
                         asked_before.append(first)
-            copies = await self._send_page(header, question, set(asked_before), is_shared=shared is not None)
+            copies = await self._send_page(header, request, set(asked_before), is_shared=shared is not None)
             if not copies:
                 return None
             header = extended(header, lines, page_head)
@@ -485,7 +485,7 @@ class Records:
         return self._context.now_ms() - placed_ms > PLACED_MS
 
     async def _send_page(
-        self, header: Header, question: Create | Append, may_have_stored: set[bytes], *, is_shared: bool
+        self, header: Header, request: Create | Append, may_have_stored: set[bytes], *, is_shared: bool
     ) -> int:
         """Return how many keepers have stored one page: a majority, or 0 if another record has the id.
 
@@ -502,7 +502,7 @@ class Records:
 
         while True:
             asked = list(filter(self.members.is_present, config.keepers))
-            answers = await self._client.poll(asked, question, has_majority, with_grace=True)
+            answers = await self._client.poll(asked, request, has_majority, with_grace=True)
             stored = _have_stored(answers)
             may_have_stored.update(keeper for keeper in asked if keeper in stored or keeper not in answers)
             # A single copy beyond a partition is enough: it cannot be withdrawn, and repair spreads it to the other
@@ -519,8 +519,8 @@ class Records:
             if verdict is _Verdict.UNKNOWN:
                 # Only answers may have been lost. The task could be running, so the record must not be placed anew. It
                 # could even end and be removed before the next attempt arrives.
-                if isinstance(question, Create):
-                    question = replace(question, is_repeat=True)
+                if isinstance(request, Create):
+                    request = replace(request, is_repeat=True)
             elif verdict is _Verdict.REFUSED:
                 # Repair would spread a copy that is left behind, and its task would run as a duplicate. But at a shared
                 # place the copies may be part of another creator's majority. Its chooser withdraws them, so this only

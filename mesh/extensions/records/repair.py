@@ -138,7 +138,7 @@ class Repair:
         if is_new:
             is_fetching = key in self._learning_until and key in self._running
             self.keep_as_learner(key)
-            # The asker repeats its question until the copy is here. Each repeat would cost another comparison.
+            # The asker repeats its request until the copy is here. Each repeat would cost another comparison.
             if is_fetching:
                 return
         earlier_hints = self._queue.get(key) or ()

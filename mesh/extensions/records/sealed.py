@@ -289,7 +289,7 @@ class SealedRecords:
         names_max = 4 * PAGE  # what a ``Lacks`` can carry
         lacking = [name for name, _ in entries]
         keepers = {keeper for _, entry in entries for keeper in entry.keepers}
-        # Usually another keeper has a record, and one question finds that out for a whole page.
+        # Usually another keeper has a record, and one request finds that out for a whole page.
         for keeper in sorted(keepers):
             if lacking and self._is_staying(keeper):
                 asked = lacking[:names_max]

@@ -78,7 +78,7 @@ class Survivor:
                     with Upkeep():
                         await self._members.changed(backoff.next_s())
                     continue
-                # A member that does not know the question would let a record win with a single copy.
+                # A member that does not know the request would let a record win with a single copy.
                 answered = pair
                 self._compared = pair if answer.shares_all else None
 

@@ -33,17 +33,17 @@ async def create_in_turn(client: Client, place: Place, lines: Sequence[Line], he
     if not await _is_unused(client, header.id, others):
         return None
 
-    question = Create(place.key, header.config, list(lines), head, is_unique=True, is_search=True)
-    if await _ask(client, opener, question) is not Code.DONE:
+    request = Create(place.key, header.config, list(lines), head, is_unique=True, is_search=True)
+    if await _ask(client, opener, request) is not Code.DONE:
         return None
-    question = replace(question, is_seconded=True)
-    code = await _ask(client, decider, question)
+    request = replace(request, is_seconded=True)
+    code = await _ask(client, decider, request)
     if code is not Code.DONE:
         # Without an answer the record may have its majority. It stays, and the caller's search finds it.
         if code is not None:
             await client.ask(opener, Withdraw(place.key, unless_claimed=True))
         return None
-    has_third_copy = await _ask(client, last, replace(question, is_search=False)) is Code.DONE
+    has_third_copy = await _ask(client, last, replace(request, is_search=False)) is Code.DONE
     return header, 2 + has_third_copy
 
 
@@ -52,6 +52,6 @@ async def _is_unused(client: Client, id: str, members: Collection[bytes]) -> boo
     return all(code_of(member, answers) is Code.DONE and shows_unused(answers[member]) for member in members)
 
 
-async def _ask(client: Client, keeper: bytes, question: Create) -> Code | None:
-    answer = await client.ask(keeper, question)
+async def _ask(client: Client, keeper: bytes, request: Create) -> Code | None:
+    answer = await client.ask(keeper, request)
     return None if answer is None else answer.code

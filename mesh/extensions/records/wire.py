@@ -283,7 +283,7 @@ class Tail(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Phase(IntEnum):
-    """The question that a ``Many`` stands for."""
+    """The request that a ``Many`` stands for."""
 
     PREPARE = 0  # a ``Fetch`` for a new keeper
     CLAIM = 1
@@ -316,9 +316,9 @@ DIFFERENT = -1  # it is missing, or has other entries
 OUT_OF_STEP = -2  # it seems to differ only in changes of keepers
 
 Notice: TypeAlias = Append | Commit | Changed
-"""The questions that can be sent without a reply. They may then be lost or overtaken."""
+"""The requests that can be sent without a reply. They may then be lost or overtaken."""
 
-Question: TypeAlias = (
+KeeperRequest: TypeAlias = (
     Create
     | Withdraw
     | Claim
@@ -339,23 +339,23 @@ Question: TypeAlias = (
 )
 
 
-def needs_answers(questions: Sequence[Question]) -> bool:
-    """Whether a caller may be waiting for the answer to one of these questions."""
+def needs_answers(requests: Sequence[KeeperRequest]) -> bool:
+    """Whether a caller may be waiting for the answer to one of these requests."""
     committed: dict[tuple[str, Term], int] = {}
-    for question in reversed(questions):
-        if isinstance(question, Commit):
-            committed.setdefault((question.key, question.term), question.seq)
-        elif isinstance(question, Append):
+    for request in reversed(requests):
+        if isinstance(request, Commit):
+            committed.setdefault((request.key, request.term), request.seq)
+        elif isinstance(request, Append):
             # A writer commits only after a majority has answered, and ignores the remaining keeper.
-            if question.after >= committed.get((question.key, question.lines[0].term), 0):
+            if request.after >= committed.get((request.key, request.lines[0].term), 0):
                 return True
-        elif not isinstance(question, Changed):
+        elif not isinstance(request, Changed):
             return True
     return False
 
 
 class Code(IntEnum):
-    """The outcome of a question."""
+    """The outcome of a request."""
 
     DONE = 0
     MISSING = 1  # this keeper never had the record
@@ -370,7 +370,7 @@ class Code(IntEnum):
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
-    """The answer to any question. Each kind of question uses only some of the fields.
+    """The answer to any request. Each kind of request uses only some of the fields.
 
     They are tuples, since an empty one costs no allocation.
     """
@@ -391,7 +391,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
 
 
 encode = msgspec.msgpack.Encoder().encode
-decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
+decode_requests = msgspec.msgpack.Decoder(list[KeeperRequest]).decode
 decode_notices = msgspec.msgpack.Decoder(list[Notice]).decode
 decode_answers = msgspec.msgpack.Decoder(list[Answer]).decode
 decode_headers = msgspec.msgpack.Decoder(list[Header]).decode

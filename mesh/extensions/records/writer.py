@@ -136,7 +136,7 @@ class RecordWriter(RecordReader):
         self, lines: list[Line], head: bytes, *, with_grace: bool, reserve: bytes | None = None
     ) -> int:
         header = extended(self.header, lines, head)
-        question = Append(header.key, self.seq, self.term, lines, head)
+        request = Append(header.key, self.seq, self.term, lines, head)
         config = header.config
         receivers = config.members
         if config is not self.header.config:
@@ -151,11 +151,11 @@ class RecordWriter(RecordReader):
             return is_majority(config, accepted)
 
         for pause in CATCH_UP_S:
-            answers = await self._client.poll(receivers, question, is_enough, with_grace=with_grace, reserve=reserve)
+            answers = await self._client.poll(receivers, request, is_enough, with_grace=with_grace, reserve=reserve)
             if is_enough(answers):
                 # The first lines can overtake the creation. A repeat costs less than the fetch that would follow.
                 for keeper in members_with(Code.MISSING, answers):
-                    self._client.send(keeper, question)
+                    self._client.send(keeper, request)
                 self.header = header
                 self._sources = members_with(Code.DONE, answers)
                 self.move_to(header.seq, header.term)
@@ -179,14 +179,14 @@ class RecordWriter(RecordReader):
     def commit(self, keep_ms: int = 0) -> None:
         """Notify the keepers that the last ``append`` had a majority. ``keep_ms`` above 0 seals the record."""
         header = self.header
-        question = Commit(header.key, header.seq, header.term, keep_ms)
-        raw = encode(question)
+        request = Commit(header.key, header.seq, header.term, keep_ms)
+        raw = encode(request)
         receivers = header.config.members
         if header.former is not None and header.config.seq == header.seq:
             # Former keepers hold their copies until they know that the change is final.
             receivers += header.former.members
         for member in dict.fromkeys(receivers):
-            self._client.send(member, question, raw)
+            self._client.send(member, request, raw)
 
     # -- keepers -----------------------------------------------------------------------------------------------------
 
@@ -215,9 +215,9 @@ class RecordWriter(RecordReader):
 
     async def copy_to(self, learners: Sequence[bytes]) -> None:
         """Return when these members, which the record is about to name, have a verified copy. Raises ``NotWritten``."""
-        question = Fetch(self.header.key, self.header.config.members, is_new=True)
+        request = Fetch(self.header.key, self.header.config.members, is_new=True)
         for pause in (*CATCH_UP_S, 0.0):
-            answers = await self._client.poll(learners, question)
+            answers = await self._client.poll(learners, request)
             if any(code_of(learner, answers) is Code.REFUSED for learner in learners):
                 break
             learners = [learner for learner in learners if answers[learner].code is not Code.DONE]

@@ -12,7 +12,7 @@ from dns.resolver import NXDOMAIN, NoAnswer
 
 from mesh.base.adapter_errors import AdapterError
 
-LIFETIME_S = 4.0  # for one question, with all its repetitions
+LIFETIME_S = 4.0  # for one query, with all its repetitions
 
 
 async def ask(servers: Sequence[tuple[str, int]], name: str) -> list[str]:

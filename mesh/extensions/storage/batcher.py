@@ -1,4 +1,4 @@
-"""Queues the questions to each member. Those that wait are sent together in one request."""
+"""Queues the requests to each member. Those that wait are sent together in one batch."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from mesh.core.extension import Context
 from mesh.transport.identity import NodeId
 
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
-WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with ``Busy`` at once
+WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a request fails with ``Busy`` at once
 ANSWERED_S = 10.0
-RELAYED_S = 1.5  # a relayed request is sent again after this long, since a loss on its way is not reported
-LINGER_S = 0.05  # how long a deferred question waits for another one to the same member
+RELAYED_S = 1.5  # a relayed batch is sent again after this long, since a loss on its way is not reported
+LINGER_S = 0.05  # how long a deferred request waits for another one to the same member
 TIMED_MAX = 1024  # members whose round trips are remembered
-LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
+LATER = 7  # the code of an answer that did not fit into the reply: its request is sent again
 
 _encode = msgspec.msgpack.Encoder().encode
-_MARKER = _encode([LATER])  # shorter than any question, so the markers for one request always fit
+_MARKER = _encode([LATER])  # shorter than any request, so the markers for one batch always fit
 
 
 class Coded(Protocol):
@@ -38,19 +38,17 @@ class Coded(Protocol):
 Q = TypeVar("Q")
 A = TypeVar("A", bound=Coded)
 
-Asked: TypeAlias = tuple[
-    Any, bytes, Callable[[Any], object] | None
-]  # a question, its encoding, and who gets the answer
+Asked: TypeAlias = tuple[Any, bytes, Callable[[Any], object] | None]  # a request, its encoding, and who gets the answer
 
 
 @dataclass(slots=True)
 class Queue:
-    """The questions to one member. ``since`` is the loop time at which the request in flight was sent."""
+    """The requests to one member. ``since`` is the loop time at which the batch in flight was sent."""
 
     waiting: deque[Asked] = field(default_factory=deque)
     in_flight: list[Asked] = field(default_factory=list)
     since: float = 0.0
-    size: int = 0  # of the waiting questions, in bytes
+    size: int = 0  # of the waiting requests, in bytes
 
     def add(self, each: Asked) -> None:
         self.waiting.append(each)
@@ -69,10 +67,10 @@ class Queue:
 
 
 class Batcher(Generic[Q, A]):
-    """Keeps one queue and at most one request in flight for each member, so questions arrive in order.
+    """Keeps one queue and at most one batch in flight for each member, so requests arrive in order.
 
-    ``name`` is the request that other members answer, ``here`` answers for this node, ``decode`` reads a reply. A
-    question may be delivered twice, so it must be idempotent.
+    ``name`` is the handler on other members, ``here`` answers for this node, ``decode`` reads a reply. A
+    request may be delivered twice, so it must be idempotent.
 
     ``notify`` may send a batch that needs no answers in a cheaper way, and returns whether it has.
     """
@@ -83,34 +81,34 @@ class Batcher(Generic[Q, A]):
         name: str,
         here: Callable[[list[Q], NodeId], Awaitable[list[A]]],
         decode: Callable[[bytes], list[A]],
-        notify: Callable[[NodeId, Sequence[Q]], bool] = lambda member, questions: False,
+        notify: Callable[[NodeId, Sequence[Q]], bool] = lambda member, requests: False,
     ) -> None:
         self._notify = notify
         self._context, self._name, self._here, self._decode = context, name, here, decode
         self._queues: dict[NodeId, Queue] = {}
-        self._answered = 0.0  # when the latest answered request was sent
-        self._lingering: dict[NodeId, asyncio.TimerHandle] = {}  # the queues that have only deferred questions
+        self._answered = 0.0  # when the latest answered batch was sent
+        self._lingering: dict[NodeId, asyncio.TimerHandle] = {}  # the queues that have only deferred requests
         self._round_trips_s: dict[NodeId, float] = {}  # moving averages, of the members that answer
 
-    def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
+    def ask(self, member: NodeId, request: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
         """Like ``send``, but return a future for the answer or the error; it never raises."""
         answer: asyncio.Future[A | MeshError] = asyncio.get_running_loop().create_future()
-        self.send(member, question, raw, lambda outcome: None if answer.done() else answer.set_result(outcome))
+        self.send(member, request, raw, lambda outcome: None if answer.done() else answer.set_result(outcome))
         return answer
 
     def send(
         self,
         member: NodeId,
-        question: Q,
+        request: Q,
         raw: bytes = b"",
         on_answer: Callable[[A | MeshError], object] | None = None,
         *,
         is_deferred: bool = False,
     ) -> None:
-        """Queue a question. ``on_answer`` is called with the answer of ``member`` or the error, perhaps at once.
+        """Queue a request. ``on_answer`` is called with the answer of ``member`` or the error, perhaps at once.
 
-        ``raw`` is the encoded question, if the caller already has it. One that ``is_deferred`` waits up to ``LINGER_S``
-        for a request that is sent anyway.
+        ``raw`` is the encoded request, if the caller already has it. One that ``is_deferred`` waits up to ``LINGER_S``
+        for a batch that is sent anyway.
         """
         queue = self._queues.get(member)
         if queue is None:
@@ -121,14 +119,14 @@ class Batcher(Generic[Q, A]):
                 self._start(member)
         elif not is_deferred and member in self._lingering:
             self.flush(member)
-        raw = raw or _encode(question)
+        raw = raw or _encode(request)
         if queue.size + len(raw) <= WAITING_BYTES_MAX:
-            queue.add((question, raw, on_answer))
+            queue.add((request, raw, on_answer))
         elif on_answer is not None:
             on_answer(Busy(member, self._name))
 
     def flush(self, member: NodeId) -> None:
-        """Send the deferred questions to ``member`` now."""
+        """Send the deferred requests to ``member`` now."""
         timer = self._lingering.pop(member, None)
         if timer is not None:
             timer.cancel()
@@ -138,14 +136,14 @@ class Batcher(Generic[Q, A]):
         self._context.spawn(self._work(member, self._queues[member]), "questions to a keeper")
 
     def close(self) -> None:
-        """Drop the deferred questions."""
+        """Drop the deferred requests."""
         while self._lingering:
             member, timer = self._lingering.popitem()
             timer.cancel()
             self._queues.pop(member).fail(Closed("what was asked of keepers"))
 
     def round_trip_s(self, member: NodeId) -> float:
-        """Return how long ``member`` usually takes to answer, or infinity unless it has answered its last request."""
+        """Return how long ``member`` usually takes to answer, or infinity unless it has answered its last batch."""
         return self._round_trips_s.get(member, inf)
 
     def _note_round_trip(self, member: NodeId, seconds: float) -> None:
@@ -154,9 +152,9 @@ class Batcher(Generic[Q, A]):
         if len(self._round_trips_s) > TIMED_MAX:
             del self._round_trips_s[next(iter(self._round_trips_s))]
 
-    async def ask_unqueued(self, member: NodeId, question: Q) -> A | MeshError:
-        """Like ``ask``, but bypass the queue. Use it only for a question that may arrive out of order."""
-        outcomes = await self._outcomes(member, [question], [_encode(question)])
+    async def ask_unqueued(self, member: NodeId, request: Q) -> A | MeshError:
+        """Like ``ask``, but bypass the queue. Use it only for a request that may arrive out of order."""
+        outcomes = await self._outcomes(member, [request], [_encode(request)])
         return outcomes[0]
 
     def fill(self) -> tuple[int, int]:
@@ -170,7 +168,7 @@ class Batcher(Generic[Q, A]):
 
     async def _work(self, member: NodeId, queue: Queue) -> None:
         loop, waiting = asyncio.get_running_loop(), queue.waiting
-        is_stalled = False  # the markers filled the last reply, so no answer fitted: send one question alone
+        is_stalled = False  # the markers filled the last reply, so no answer fitted: send one request alone
         try:
             while waiting:
                 queue.since = loop.time()
@@ -179,11 +177,11 @@ class Batcher(Generic[Q, A]):
                 while waiting and not is_stalled and size + len(waiting[0][1]) < MESSAGE_BYTES_MAX:
                     size += len(waiting[0][1])
                     batch.append(queue.take())
-                questions, raws, _ = zip(*batch, strict=True)
-                if member != self._context.id and self._notify(member, questions):
+                requests, raws, _ = zip(*batch, strict=True)
+                if member != self._context.id and self._notify(member, requests):
                     queue.in_flight = []
                     continue
-                outcomes = await self._outcomes(member, questions, raws)
+                outcomes = await self._outcomes(member, requests, raws)
                 if isinstance(outcomes[0], MeshError):
                     self._round_trips_s.pop(member, None)
                 else:
@@ -201,20 +199,20 @@ class Batcher(Generic[Q, A]):
             if waiting or queue.in_flight:
                 queue.fail(Closed("what was asked of keepers"))
 
-    async def _outcomes(self, member: NodeId, questions: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:
-        """Send ``questions`` in one request and return the answers. ``raws`` are their encodings."""
+    async def _outcomes(self, member: NodeId, requests: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:
+        """Send ``requests`` in one batch and return the answers. ``raws`` are their encodings."""
         try:
             if member == self._context.id:
-                return await self._here([*questions], member)
+                return await self._here([*requests], member)
             raw = _encode([*map(msgspec.Raw, raws)])
             answers = self._decode(await self._request(member, raw))
-            if len(answers) != len(questions):
-                raise msgspec.DecodeError(f"{len(answers)} answers to {len(questions)} questions")
+            if len(answers) != len(requests):
+                raise msgspec.DecodeError(f"{len(answers)} answers to {len(requests)} questions")
             return answers
         except MeshError as wrong:
-            return [wrong] * len(questions)
+            return [wrong] * len(requests)
         except msgspec.MsgspecError as wrong:
-            return [HandlerFailed(member, self._name, f"its answer cannot be read: {wrong}")] * len(questions)
+            return [HandlerFailed(member, self._name, f"its answer cannot be read: {wrong}")] * len(requests)
 
     async def _request(self, member: NodeId, raw: bytes) -> Any:
         if not self._context.is_linked(member):
@@ -224,7 +222,7 @@ class Batcher(Generic[Q, A]):
 
 
 def encode_reply(answers: Sequence[Coded]) -> bytes:
-    """Encode the reply to one request. An answer that does not fit is replaced by a ``LATER`` marker."""
+    """Encode the reply to one batch. An answer that does not fit is replaced by a ``LATER`` marker."""
     free, parts = MESSAGE_BYTES_MAX - len(answers) * len(_MARKER), []
     for each in answers:
         raw = _encode(each)

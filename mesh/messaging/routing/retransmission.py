@@ -4,9 +4,9 @@ The sender keeps a copy of each message, and asks the receiver which have arrive
 flood, which renews the path in both directions. It repeats a message that stays missing, and the receiver handles the
 attempt that arrives first. A receiver that has restarted does not know what it has handled, so the message is given up.
 
-While a request is open, each end lists it in its questions. If the other end no longer knows it, the request is ended.
+While a request is open, each end lists it in its polls. If the other end no longer knows it, the request is ended.
 
-A *question* is an ``ArrivalsAsk``. A *plain* message is a ``Send``, which gets no reply. The *window* limits the
+A poll is an ``ArrivalsAsk``. A *plain* message is a ``Send``, which gets no reply. The *window* limits the
 unconfirmed bytes for each receiver and priority. A priority, or ``way``, is a lane together with the flag ``urgent``.
 """
 
@@ -30,7 +30,7 @@ from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.identity import NodeId
 
 TICK_NS = 250 * MILLISECOND  # silence is counted in ticks, so a node that was frozen does not blame the other
-CALLS_TICKS = 8  # between questions about open requests, and at most between unanswered ones (2 s)
+CALLS_TICKS = 8  # between polls about open requests, and at most between unanswered ones (2 s)
 SUSPECT_TICKS = 16  # without an answer, until the receiver is reported as silent (4 s)
 GIVE_UP_TICKS = 128  # without an answer, until its messages and requests are given up (32 s)
 BYTE_NS = SECOND // 50_000  # the time per byte after which a message is late (guess: two hops at 100 kB/s)
@@ -38,7 +38,7 @@ SEARCH_TICKS = 4  # how long messages wait for a path to be found, before they a
 REPEATS_MAX = 10  # of one message; the wait grows with each
 WINDOW_BYTES = 3 << 20  # in flight to one member at one priority, which is less than a relay's queue holds
 BYTES_MAX = 16 << 20  # of all copies; from half of it a window holds one message, and beyond it no copy is kept
-COPY_EXTRA = WINDOW_BYTES // ENTRIES_MAX  # counted for a copy beside its body, so that one question covers a window
+COPY_EXTRA = WINDOW_BYTES // ENTRIES_MAX  # counted for a copy beside its body, so that one poll covers a window
 
 # Identifies a copy by its kind, the number of its call, and its position in a stream. A plain message belongs to no
 # call, and uses the number of its ``Relayed``.
@@ -81,14 +81,14 @@ class _Route(Struct):
     under_way: Counter[tuple[Lane, bool]] = field(default_factory=Counter)  # their bytes, by lane and urgency
     awaited: list[int] = field(default_factory=list)  # this node's requests to the member
     served: list[int] = field(default_factory=list)  # the member's requests to this node
-    unasked_bytes: int = 0  # sent since the last question
-    ticks: int = 0  # since the last question that listed the open requests
-    silent_ticks: int = 0  # since the first unanswered question
+    unasked_bytes: int = 0  # sent since the last poll
+    ticks: int = 0  # since the last poll that listed the open requests
+    silent_ticks: int = 0  # since the first unanswered poll
     search_ticks: int = 0  # left until the search for a path is given up
 
 
 class Retransmission:
-    """Tracks the relayed messages and requests for each member, and answers the members' questions about theirs."""
+    """Tracks the relayed messages and requests for each member, and answers the members' polls about theirs."""
 
     # The requests that this node waits for, and those that it handles. Their owners send through this object, so
     # ``mesh/core/delivery.py`` sets these two after it has created them.
@@ -124,7 +124,7 @@ class Retransmission:
         return not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2)
 
     def find_path(self, peer: NodeId) -> None:
-        """If no path is known, flood a question, and close the windows until its answer shows one."""
+        """If no path is known, flood a poll, and close the windows until its answer shows one."""
         if not self._relay.would_flood(peer):
             return
         route = self._route(peer)
@@ -239,11 +239,11 @@ class Retransmission:
         if not (silent or is_due or route.ticks >= CALLS_TICKS):
             return
         route.silent_ticks += 1
-        # On a slow path, a question may wait behind a large message. So the answer is overdue only after the time
+        # On a slow path, a poll may wait behind a large message. So the answer is overdue only after the time
         # that the oldest message of some priority may take.
         head_ticks = {copy.way: _size(copy.message) * BYTE_NS // TICK_NS for copy in reversed(route.copies.values())}
         overdue = silent - min(head_ticks.values(), default=CALLS_TICKS // 2)
-        # A repeated question is flooded, which is expensive. Back off: 1, 2, 4 and then every ``CALLS_TICKS`` ticks.
+        # A repeated poll is flooded, which is expensive. Back off: 1, 2, 4 and then every ``CALLS_TICKS`` ticks.
         if overdue > 0 and (overdue.bit_count() == 1 or overdue % CALLS_TICKS == 0):
             self._relay.forget_path(peer)
         elif silent:

@@ -13,7 +13,7 @@ So a script that starts, publishes and ends is paced like a server. Each member 
 answered. One that has just fallen silent cannot be asked, and gets the smallest credit, so it delays only large bursts.
 
 Like TCP with a closed window, the publisher asks again until it has credit. So a member remembers nothing about its
-publishers, and a lost question or answer needs no repair.
+publishers, and a lost request or answer needs no repair.
 
 Only ``publish_many`` with ``on_full="wait"`` uses credit. It does not wait for a subscription whose reader has stalled,
 for a member that has received nothing for ``PATIENCE_NS``, or for more than ``AUDIENCE_MAX`` other members. Such
@@ -42,8 +42,8 @@ from mesh.transport.identity import NodeId
 
 AUDIENCE_MAX = 32  # other members that are asked for credit, since each may need a link on demand
 VALID_NS = SECOND  # an older answer may lack a subscription that has opened since
-REFRESH_NS = VALID_NS // 2  # after this time an answer is renewed, and an unanswered question is repeated
-ASK_GAP_NS = 5 * MILLISECOND  # the least time between two questions to one member
+REFRESH_NS = VALID_NS // 2  # after this time an answer is renewed, and an unanswered request is repeated
+ASK_GAP_NS = 5 * MILLISECOND  # the least time between two requests to one member
 # A member that receives nothing for this time is no longer waited for. Until then it counts even if it is taken for
 # down, since a reader that blocks its event loop looks like that.
 PATIENCE_NS = 60 * SECOND
@@ -92,7 +92,7 @@ class _Account:
         is_answered = self.answered_at >= self.asked_at
         if now - self.asked_at < (ASK_GAP_NS if is_answered else REFRESH_NS):
             return False
-        # An answer that has expired is renewed only when needed, so occasional small batches cause no questions.
+        # An answer that has expired is renewed only when needed, so occasional small batches cause no requests.
         is_expiring = REFRESH_NS <= now - self.answered_at < VALID_NS
         return is_running_low or is_expiring or self.is_lagging
 

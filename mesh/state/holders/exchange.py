@@ -1,10 +1,10 @@
 """Anti-entropy between the holders of one space: compares logs with each partner, and fetches what is missing.
 
-Unlike ``mesh.protocol.antientropy`` it needs no link, so any message may be lost. Each question has a number, and is
+Unlike ``mesh.protocol.antientropy`` it needs no link, so any message may be lost. Each ``Compare`` has a number, and is
 repeated until it is answered. An answer also reports what is on the partner's disk, for ``ready`` and hand-overs.
 
-A *partner* is another holder with which this node exchanges changes. A *question* is a ``Compare`` message, and its
-*answer* is one or more ``Holds`` messages. Missing frames are then *requested* with ``Want``.
+A *partner* is another holder with which this node exchanges changes. It answers a ``Compare`` with one or more
+``Holds`` messages. Missing frames are then requested with ``Want``.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ ASKS_MAX = 256  # logs that are requested at a time
 class Partner:
     """The state of the exchange with one other holder."""
 
-    is_due: bool = True  # the next step sends it a question
-    has_news: bool = True  # it may lack something, so the question invites one in return
+    is_due: bool = True  # the next step sends it a ``Compare``
+    has_news: bool = True  # it may lack something, so the ``Compare`` invites one in return
 
-    # The open question.
+    # The open ``Compare``.
     number: int = 0  # 0 if there is none
     again_at: int = 0  # when it is repeated
     timeout_ns: int = TIMEOUT_NS
@@ -46,7 +46,7 @@ class Partner:
     logs: dict[Origin, Position] = field(default_factory=dict)  # the positions in it
     first: dict[Origin, Position] | None = None  # the positions that this node must reach for ``has_fetched``
 
-    def needs_question(self, now: int) -> bool:
+    def needs_compare(self, now: int) -> bool:
         return now >= self.again_at if self.number else self.is_due
 
 
@@ -67,7 +67,7 @@ class Exchange:
         self._network = replica.services.network
         self._rng = self._env.rng("holders")
         self.partners: dict[NodeId, Partner] = {}
-        # The number of the last question. It starts at random, so that an answer to an earlier run does not match.
+        # The number of the last ``Compare``. It starts at random, so that an answer to an earlier run does not match.
         self.number = int.from_bytes(self._env.entropy(6), "big")
         self._asked: dict[Origin, _LogRequest] = {}
         self._progress_at: dict[NodeId, int] = {}  # when a requested frame last came from each partner
@@ -97,14 +97,14 @@ class Exchange:
         self.compare(self.partners)
 
     def step(self, invitation: Callable[[NodeId], int], *, is_leaving: bool) -> None:
-        """Send the questions and requests that are due.
+        """Send the ``Compare`` and ``Want`` messages that are due.
 
         ``invitation`` returns the number of keepers for a partner that should be one of them, and 0 for any other. With
         ``is_leaving``, the partners commit without delay, since this node waits until they have its data on disk.
         """
         self._fetch()
         now = self._env.mono()
-        due = [node for node, partner in self.partners.items() if partner.needs_question(now)]
+        due = [node for node, partner in self.partners.items() if partner.needs_compare(now)]
         mine = self._positions() if due else []
         for node in due:
             partner = self.partners[node]
@@ -117,8 +117,8 @@ class Exchange:
             partner.pages = []
             partner.is_due = False
             partner.has_news = False
-            question = Compare(self._replica.name, self.number, _digest(mine), is_mutual, invitation(node), is_leaving)
-            self._network.post(node, question)
+            compare = Compare(self._replica.name, self.number, _digest(mine), is_mutual, invitation(node), is_leaving)
+            self._network.post(node, compare)
 
     # -- comparing ---------------------------------------------------------------------------------------------------
 
@@ -131,21 +131,21 @@ class Exchange:
                 found.append(Position(bytes(origin), head.seq, head.hash, log.saved.seq))
         return found
 
-    def answer(self, peer: NodeId, question: Compare, *, is_keeper: bool, is_complete: bool) -> None:
-        """Send this node's positions in pages, unless the digest in ``question`` shows that they equal the peer's."""
-        if question.is_leaving and any(log.unsaved for log in self._replica.logs.values()):
+    def answer(self, peer: NodeId, compare: Compare, *, is_keeper: bool, is_complete: bool) -> None:
+        """Send this node's positions in pages, unless the digest in ``compare`` shows that they equal the peer's."""
+        if compare.is_leaving and any(log.unsaved for log in self._replica.logs.values()):
             self._replica.services.journal.hasten()
         mine = self._positions()
-        is_same = question.digest == _digest(mine)
+        is_same = compare.digest == _digest(mine)
         positions = [] if is_same else mine
         for at in range(0, len(positions) or 1, PAGE):
             page = positions[at : at + PAGE]
-            answer = Holds(question.stream, question.number, is_keeper, is_complete, is_same, len(positions), page)
+            answer = Holds(compare.stream, compare.number, is_keeper, is_complete, is_same, len(positions), page)
             self._network.post(peer, answer)
         if not is_same:
             for proof in self._replica.state.forks.proofs.values():
                 self._network.post(peer, proof)
-            if question.is_mutual and peer in self.partners:
+            if compare.is_mutual and peer in self.partners:
                 self.partners[peer].is_due = True
 
     def on_answer(self, peer: NodeId, answer: Holds) -> None:

@@ -208,19 +208,19 @@ class Holders:
             holding.exchange.compare([event.peer])
             holding.wake(GATHER_NS)
 
-    def _on_compare(self, peer: NodeId, question: Compare) -> None:
-        stream = question.stream
+    def _on_compare(self, peer: NodeId, compare: Compare) -> None:
+        stream = compare.stream
         if not (self.audience.allows(peer, stream) and self.audience.allows(self._me, stream)):
             return
-        is_invited = question.replicas and stream not in self.holdings and self.audience.is_limited(stream)
+        is_invited = compare.replicas and stream not in self.holdings and self.audience.is_limited(stream)
         if is_invited and self._services.journal.fault is None:
             replica = self._create(stream)
             if replica is not None:
-                self.limit(replica, question.replicas)
+                self.limit(replica, compare.replicas)
         if (holding := self.holdings.get(stream)) is not None:
-            holding.on_compare(peer, question)
-        elif question.replicas and may_be_partial(stream) and not self.audience.is_limited(stream):
-            self._early[stream, peer] = question
+            holding.on_compare(peer, compare)
+        elif compare.replicas and may_be_partial(stream) and not self.audience.is_limited(stream):
+            self._early[stream, peer] = compare
             if len(self._early) > EARLY_MAX:
                 del self._early[next(iter(self._early))]
 

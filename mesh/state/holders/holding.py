@@ -43,7 +43,7 @@ SOURCES_MAX = 16  # with more holders than this online, a node that opens the sp
 class _Leaving(NamedTuple):
     """A running hand-over. The keepers must have each log on disk up to its position in ``seqs``.
 
-    ``number`` is that of the last question before the hand-over began. Only answers to later questions count.
+    ``number`` is that of the last ``Compare`` before the hand-over began. Only answers to later ones count.
     """
 
     number: int
@@ -430,11 +430,11 @@ class Holding:
 
     # -- changes -----------------------------------------------------------------------------------------------------
 
-    def on_compare(self, peer: NodeId, question: Compare) -> None:
+    def on_compare(self, peer: NodeId, compare: Compare) -> None:
         base = self.replica.state.base
         may_need_peer = bool(base.holes) and peer not in base.lacking_alike  # its copy may have what damage took here
         is_keeper = self.is_keeper and not self.is_leaving and not may_need_peer
-        self.exchange.answer(peer, question, is_keeper=is_keeper, is_complete=self._is_complete)
+        self.exchange.answer(peer, compare, is_keeper=is_keeper, is_complete=self._is_complete)
         if self.exchange.is_busy:
             self.wake()
 

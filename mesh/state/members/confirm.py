@@ -19,7 +19,7 @@ from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
 
 ASKS_MAX = 4096  # requests that wait for a commit here; beyond that the oldest is dropped
-AGAIN_S = 0.5  # a member without a link is asked again after this time, since a relay may drop the question
+AGAIN_S = 0.5  # a member without a link is asked again after this time, since a relay may drop the request
 AGAIN_MAX_S = 4.0
 
 

@@ -15,7 +15,7 @@ from mesh import NodeId
 from mesh.extensions.blobs.keeper import Keeper
 from mesh.extensions.blobs.log import chained, rank
 from mesh.extensions.blobs.record_store import RecordStore
-from mesh.extensions.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, Question, Read
+from mesh.extensions.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, KeeperRequest, Read
 from mesh.transport.link import ignore
 
 ME = NodeId(bytes(32))
@@ -61,8 +61,8 @@ class Site:
     async def __aexit__(self, *_: object) -> None:
         self.writing.cancel()
 
-    async def ask(self, question: Question) -> Answer:
-        (answer,) = await self.keeper.ask([question], ME)
+    async def ask(self, request: KeeperRequest) -> Answer:
+        (answer,) = await self.keeper.ask([request], ME)
         return answer
 
     async def log(self) -> list[tuple[Any, bytes]]:

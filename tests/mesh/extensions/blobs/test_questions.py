@@ -9,8 +9,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from mesh import Busy, NodeId
-from mesh.extensions.blobs.questions import QuestionBatcher
-from mesh.extensions.blobs.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_questions, encode
+from mesh.extensions.blobs.batcher import BlobBatcher
+from mesh.extensions.blobs.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_requests, encode
 from mesh.extensions.storage.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
 from mesh.transport.tasks import start_later
 
@@ -30,7 +30,7 @@ async def test_a_full_queue_answers_at_once_and_what_it_holds_is_still_asked() -
         asked.extend(questions)
         return [Answer(DONE) for _ in questions]
 
-    questions = QuestionBatcher(SimpleNamespace(id=ME, spawn=start_later), "keep", here)
+    questions = BlobBatcher(SimpleNamespace(id=ME, spawn=start_later), "keep", here)
     raw = bytes(WAITING_BYTES_MAX // 4)
     answers = [questions.ask(ME, at, raw) for at in range(5)]
     assert answers[4].done() and isinstance(answers[4].result(), Busy)
@@ -58,8 +58,8 @@ async def test_answers_that_fit_only_without_the_markers_of_others_all_arrive() 
     async def request(member, name, raw: bytes, timeout) -> bytes:
         nonlocal requests
         requests += 1
-        return encode_reply([answer] * len(decode_questions(raw))) if requests < 100 else b""
+        return encode_reply([answer] * len(decode_requests(raw))) if requests < 100 else b""
 
     context = SimpleNamespace(id=ME, request=request, spawn=start_later, is_linked=lambda member: True)
-    questions = QuestionBatcher(context, "keep", None)
+    questions = BlobBatcher(context, "keep", None)
     assert await asyncio.gather(*(questions.ask(OTHER, Read(f"r{at}", 0)) for at in range(30))) == [answer] * 30

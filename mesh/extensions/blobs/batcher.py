@@ -1,4 +1,4 @@
-"""Asks several keepers the same question, and does not wait for one that is much slower than the others."""
+"""Sends the same request to several keepers, and does not wait for one that is much slower than the others."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from mesh.base.errors import MeshError, RequestTimeout
 from mesh.core.extension import Context
-from mesh.extensions.blobs.wire import Answer, Question, decode_answers, encode
+from mesh.extensions.blobs.wire import Answer, KeeperRequest, decode_answers, encode
 from mesh.extensions.storage.batcher import Batcher, Queue
 from mesh.transport.identity import NodeId
 
@@ -17,20 +17,20 @@ PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (gu
 Outcome: TypeAlias = Answer | MeshError
 
 
-class QuestionBatcher(Batcher[Question, Answer]):
-    """Batches the questions about blobs. ``here`` answers for this node, and others answer the request ``name``."""
+class BlobBatcher(Batcher[KeeperRequest, Answer]):
+    """Batches the requests about blobs. ``here`` answers for this node, and the handler ``name`` for others."""
 
     def __init__(
-        self, context: Context, name: str, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
+        self, context: Context, name: str, here: Callable[[list[KeeperRequest], NodeId], Awaitable[list[Answer]]]
     ) -> None:
         super().__init__(context, name, here, decode_answers)
         self._timer: asyncio.TimerHandle | None = None
 
-    async def ask_all(self, members: Sequence[NodeId], question: Question) -> dict[NodeId, Answer]:
+    async def ask_all(self, members: Sequence[NodeId], request: KeeperRequest) -> dict[NodeId, Answer]:
         """Return the answers of the members that answer."""
-        raw = encode(question)
+        raw = encode(request)
         answers: dict[NodeId, Answer] = {}
-        waiting = [(member, self.ask(member, question, raw)) for member in members]
+        waiting = [(member, self.ask(member, request, raw)) for member in members]
         for _, answer in reversed(waiting):  # the last one was asked last: then most others have answered too
             if not answer.done():
                 await answer
