@@ -117,12 +117,12 @@ class Pairing(Extension):
     async def _announce(self) -> None:
         context = self.context
         node = context.node
-        scouts: list[Discovery] = []
+        multicast_sources: list[Discovery] = []
 
         def on_hint(hint: Hint) -> None:
-            # The new node's firewall may drop the scout's answer, which is unicast, and still admit its queries.
-            for scout in scouts:
-                scout.rescan()
+            # The new node's firewall may drop discovery's answer, which is unicast, and still admit its queries.
+            for discovery in multicast_sources:
+                discovery.rescan()
 
         _, port = split_address(node.addresses[0])
         listens_at = partial(is_listening_at, node._listen_at, node.addresses)
@@ -130,7 +130,7 @@ class Pairing(Extension):
             context._env, context.identity, port, on_hint, is_member=True, loopback_only=node.is_loopback_only,
             listens_at=listens_at,
         ) as sources:  # fmt: skip
-            scouts += (source for source in sources if source.name == "scout")
+            multicast_sources += (source for source in sources if source.name == "scout")
             await asyncio.Future()
 
     def _stop_announcing(self) -> None:

@@ -340,16 +340,16 @@ def _sources(explained: Sequence[Row], *, found_member: bool, refused: bool) -> 
         if not (bootstrap.get("bootstrap") or bootstrap.get("known") or has_other_way or found_member):
             yield Finding("bad", "no node can be found: discovery is off and no address was given", JOIN)
         return
-    if scout := sources.get("scout"):
-        others = int(scout.get("other_mesh", 0)) + int(sources.get("mdns", {}).get("other_mesh", 0))
-        row = {**scout, "other_mesh": others, "mdns_hints": sources.get("mdns", {}).get("hints", 0)}
-        yield from _scout(row, found_member=found_member, refused=refused)
+    if multicast := sources.get("scout"):
+        others = int(multicast.get("other_mesh", 0)) + int(sources.get("mdns", {}).get("other_mesh", 0))
+        row = {**multicast, "other_mesh": others, "mdns_hints": sources.get("mdns", {}).get("hints", 0)}
+        yield from _multicast(row, found_member=found_member, refused=refused)
     if mdns := sources.get("mdns"):
         for error in _errors(mdns.get("errors")):
             yield Finding("note", f"mDNS: {error}", "other discovery methods are still in use")
 
 
-def _scout(row: Row, *, found_member: bool, refused: bool) -> Iterator[Finding]:
+def _multicast(row: Row, *, found_member: bool, refused: bool) -> Iterator[Finding]:
     """Report on multicast. Its faults are bad only if no member was found in any way."""
     level = "note" if found_member else "bad"
     for error in _errors(row.get("errors")):

@@ -68,7 +68,7 @@ from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
 
 DEFAULT_MESH = type("str", (str,), {})("default")  # equals "default", but ``is`` shows that no name was given
-SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
+DISCOVERY_PURPOSE = b"scout"  # the purpose under which discovery's datagrams are signed
 LOOPBACK = "127.0.0.1"
 SLEPT_NS = 5 * SECOND  # if wall time gains this much on monotonic time, the machine has slept or its clock was set
 ADMISSION_S = 3.0  # a newly invited node waits this long for the answer of a member whose address it was given
@@ -592,9 +592,9 @@ class CoreNode(SharedState, Messenger, Membership):
             mesh_tag=mesh.tag,
             node=identity.id,
             port=int(port),
-            sign=partial(identity.sign, SCOUT, mesh.id if mesh.proof_key else ids[-1]),
+            sign=partial(identity.sign, DISCOVERY_PURPOSE, mesh.id if mesh.proof_key else ids[-1]),
             verify=lambda node, datagram, signature: any(
-                verify(env.suite, node, SCOUT, mesh_id, datagram, signature) for mesh_id in ids
+                verify(env.suite, node, DISCOVERY_PURPOSE, mesh_id, datagram, signature) for mesh_id in ids
             ),
             loopback_only=self.is_loopback_only,
             size=lambda: runtime.stack.overlay.size,

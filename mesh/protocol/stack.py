@@ -166,7 +166,7 @@ class Stack:
             return 0
         if not self.swim.is_busy(now):
             return DIAL_SPREAD_NS
-        # All members hear an announcement by mDNS, but only a sample handles a query of the scout.
+        # All members hear an announcement by mDNS, but only a sample handles a multicast query.
         hearers = overlay.size if source == "mdns" else min(overlay.size, VOICES)
         return hearers * BUSY_DIAL_GAP_NS
 

@@ -21,10 +21,10 @@ from sim.base.errors import Gone
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import exponential
 from sim.machine.dial import SimTransport
+from sim.machine.lan_multicast import SimLanMulticast
 from sim.machine.machine import Process
 from sim.machine.mdns import SimMdns
 from sim.machine.network import Network
-from sim.machine.scout import SimScout
 from sim.machine.sqlite_functions import simulate_functions
 from sim.machine.storage import Fate, SimStorage
 
@@ -119,7 +119,7 @@ class SimEnv:
         return self._entropy.randbytes(count)
 
     def discoveries(self) -> Sequence[Discovery]:
-        return [SimScout(self._network, self.process), SimMdns(self._network, self.process)]
+        return [SimLanMulticast(self._network, self.process), SimMdns(self._network, self.process)]
 
     def machine_ids(self) -> Sequence[str]:
         return [self.process.machine.name]

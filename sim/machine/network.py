@@ -174,7 +174,7 @@ class Network:
         self.frames: Tally = dict.fromkeys(("sent", "delivered", "delayed", "lost", "cut", "held", "bytes"), 0)
         self.datagrams: Tally = dict.fromkeys(("sent", "delivered", "delayed", "lost", "cut", "held"), 0)
         self.holding: dict[HeldFlow, None] = {}  # the flows that a clog holds back
-        self.segment: dict[GroupMember, None] = {}  # the scout's multicast group
+        self.segment: dict[GroupMember, None] = {}  # the group of multicast discovery
         self.responders: dict[GroupMember, None] = {}  # the multicast group of mDNS
         self.blocked: dict[str, Fault] = {}  # by the name of the discovery method that is filtered
         self.overhear: Callable[[str, bytes], None] | None = None  # gets each message's name in the trace and bytes
@@ -309,8 +309,8 @@ class Network:
         machine = process.machine
         for port in [port for port, listener in machine.listeners.items() if listener.process.leader is process]:
             del machine.listeners[port]
-        for scout in [scout for scout in self.segment if scout.process.leader is process]:
-            del self.segment[scout]
+        for member in [member for member in self.segment if member.process.leader is process]:
+            del self.segment[member]
         for responder in [responder for responder in self.responders if responder.process.leader is process]:
             del self.responders[responder]
         for conduit in list(process.conduits):

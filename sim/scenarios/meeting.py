@@ -7,7 +7,7 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-SCOUT_WITHIN_S = 2.0
+MULTICAST_WITHIN_S = 2.0
 MDNS_WITHIN_S = 5.0
 
 
@@ -23,16 +23,16 @@ def _meet(world: World, within: float) -> None:
 
 @scenario(seeds=range(10))
 def mdns_alone(world: World) -> None:
-    """With the scout's multicast blocked, all nodes find each other through mDNS within seconds."""
+    """With multicast discovery blocked, all nodes find each other through mDNS within seconds."""
     with world.block("scout"):
         _meet(world, MDNS_WITHIN_S)
 
 
 @scenario(seeds=range(10))
 def scout_alone(world: World) -> None:
-    """With mDNS blocked, all nodes find each other through the scout at once."""
+    """With mDNS blocked, all nodes find each other through multicast discovery at once."""
     with world.block("mdns"):
-        _meet(world, SCOUT_WITHIN_S)
+        _meet(world, MULTICAST_WITHIN_S)
         world.run_for(3.0)  # until mDNS has tried to send, so that the block has an effect
 
 
@@ -52,7 +52,7 @@ def behind_firewalls(world: World) -> None:
 
 @scenario(seeds=range(10))
 def nobody_meets(world: World) -> None:
-    """With mDNS and the scout both blocked, each node stays alone. They form one mesh when the block ends."""
+    """With mDNS and multicast discovery both blocked, each node stays alone. They form one mesh when the block ends."""
     with world.block("mdns"), world.block("scout"):
         for node in world.spawn(3):
             node.node.counter("n").increment()

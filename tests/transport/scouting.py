@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from mesh.transport.base import Announcement, DialFailed, Hint
-from mesh.transport.discovery.lan_multicast import Scout
+from mesh.transport.discovery.lan_multicast import LanMulticast
 from mesh.transport.discovery.mdns import MulticastDns
 from mesh.transport.identity import ED25519, Identity, verify
 from mesh.transport.interfaces import Interface, system_interfaces
@@ -56,7 +56,7 @@ def in_namespace(story: str, setup: str = "", loop: str = "asyncio") -> None:
 class Seeker:
     """One source of one node, and what it heard."""
 
-    def __init__(self, source: Scout | MulticastDns) -> None:
+    def __init__(self, source: LanMulticast | MulticastDns) -> None:
         self.source = source
         self.hints: list[Hint] = []
         self._news = asyncio.Event()
@@ -105,12 +105,12 @@ async def meet_on_loopback() -> None:
     """Three scouts of one host hear each other over a lo without route or multicast flag; a fourth, of another mesh,
     and one that goes before, do not disturb."""
     worlds = [env() for _ in range(4)]
-    one = await Seeker(Scout(worlds[0], interfaces=worlds[0].interfaces)).start(1, loopback_only=True)
-    two = await Seeker(Scout(worlds[1], interfaces=worlds[1].interfaces)).start(2)
-    other = await Seeker(Scout(worlds[3], interfaces=worlds[3].interfaces)).start(4, tag=b"another!")
+    one = await Seeker(LanMulticast(worlds[0], interfaces=worlds[0].interfaces)).start(1, loopback_only=True)
+    two = await Seeker(LanMulticast(worlds[1], interfaces=worlds[1].interfaces)).start(2)
+    other = await Seeker(LanMulticast(worlds[3], interfaces=worlds[3].interfaces)).start(4, tag=b"another!")
     await one.until(lambda: one.addresses_of(2))
     await two.until(lambda: two.addresses_of(1))
-    three = await Seeker(Scout(worlds[2], interfaces=worlds[2].interfaces)).start(3, loopback_only=True)
+    three = await Seeker(LanMulticast(worlds[2], interfaces=worlds[2].interfaces)).start(3, loopback_only=True)
     await three.until(lambda: three.addresses_of(1) and three.addresses_of(2))
     assert one.addresses_of(2) == {"127.0.0.1:5002"}
     assert three.addresses_of(1) == {"127.0.0.1:5001"}
@@ -129,8 +129,8 @@ async def a_failing_interface_hurts_no_other() -> None:
     gone = Interface("ghost0", 999, "10.99.99.99", 4)
     ghost6 = Interface("ghost0", 999, "fe80::1%ghost0", 6)
     worlds = [env(lambda: [gone, ghost6, *system_interfaces()]), env()]
-    one = await Seeker(Scout(worlds[0], interfaces=worlds[0].interfaces)).start(1)
-    two = await Seeker(Scout(worlds[1], interfaces=worlds[1].interfaces)).start(2)
+    one = await Seeker(LanMulticast(worlds[0], interfaces=worlds[0].interfaces)).start(1)
+    two = await Seeker(LanMulticast(worlds[1], interfaces=worlds[1].interfaces)).start(2)
     await one.until(lambda: one.addresses_of(2))
     await two.until(lambda: two.addresses_of(1))
     errors = one.source.explain()["errors"]
@@ -144,9 +144,9 @@ async def the_reachable_address_is_named() -> None:
     """A wide scout is heard on a link by the address it has there, in IPv4 and link-local IPv6; a loopback-only one
     is not heard there. A new address is asked on after a rescan."""
     worlds = [env() for _ in range(3)]
-    one = await Seeker(Scout(worlds[0], interfaces=worlds[0].interfaces)).start(1)
-    two = await Seeker(Scout(worlds[1], interfaces=worlds[1].interfaces)).start(2)
-    shy = await Seeker(Scout(worlds[2], interfaces=worlds[2].interfaces)).start(3, loopback_only=True)
+    one = await Seeker(LanMulticast(worlds[0], interfaces=worlds[0].interfaces)).start(1)
+    two = await Seeker(LanMulticast(worlds[1], interfaces=worlds[1].interfaces)).start(2)
+    shy = await Seeker(LanMulticast(worlds[2], interfaces=worlds[2].interfaces)).start(3, loopback_only=True)
     await one.until(lambda: {"10.9.0.1:5002", "127.0.0.1:5002"} <= one.addresses_of(2))
     await one.until(lambda: any(a.startswith("[fe80:") and "%e" in a for a in one.addresses_of(2)))
     await shy.until(lambda: shy.addresses_of(1) and shy.addresses_of(2))
@@ -164,7 +164,7 @@ async def the_reachable_address_is_named() -> None:
 async def a_firewall_is_noticed() -> None:
     """The rule drops what comes in on e0, and nothing on the others."""
     world = env()
-    one = await Seeker(Scout(world, interfaces=world.interfaces)).start(1)
+    one = await Seeker(LanMulticast(world, interfaces=world.interfaces)).start(1)
     await eventually(lambda: "e0" in one.source.explain()["filtered"])
     assert one.source.explain()["filtered"] == ["e0"]
     await run("nft", "flush", "ruleset")
@@ -177,7 +177,7 @@ async def one_address_is_announced() -> None:
     """A node that listens on one address is found only there. It still finds the nodes of its other networks."""
     world = env()
     narrow = replace(announcement(1), listens_at=lambda host: host == "10.9.0.1")
-    for kind in (Scout, MulticastDns):
+    for kind in (LanMulticast, MulticastDns):
         one = Seeker(kind(world))
         await one.source.start(narrow, one.hints.append)
         near = await Seeker(kind(world, interfaces=only("e0"))).start(2)

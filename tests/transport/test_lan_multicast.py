@@ -16,13 +16,13 @@ from hypothesis import strategies as st
 
 from mesh.transport.base import MILLISECOND, SECOND, Hint
 from mesh.transport.discovery import lan_multicast_core
-from mesh.transport.discovery.lan_multicast import Scout
+from mesh.transport.discovery.lan_multicast import LanMulticast
 from mesh.transport.discovery.lan_multicast_core import (
     ASK_SLOWEST_NS,
     DATAGRAM_BYTES_MAX,
     REMEMBERED,
+    LanMulticastCore,
     NodeFound,
-    ScoutCore,
     SendAnswer,
 )
 from mesh.transport.identity import NodeId
@@ -39,9 +39,9 @@ TWO_NETWORKS = (
 )
 
 
-def core(number: int, *, tag: bytes = b"mesh-tag", loopback_only: bool = False, now: int = 0) -> ScoutCore:
+def core(number: int, *, tag: bytes = b"mesh-tag", loopback_only: bool = False, now: int = 0) -> LanMulticastCore:
     made = announcement(number, tag=tag, loopback_only=loopback_only)
-    return ScoutCore(made, bytes([number]) * 8, Random(number), now)
+    return LanMulticastCore(made, bytes([number]) * 8, Random(number), now)
 
 
 def found_by(effects: list[SendAnswer | NodeFound]) -> list[Hint]:
@@ -64,7 +64,7 @@ def test_one_question_and_one_answer_make_both_known() -> None:
 
 def test_a_linked_node_is_answered_once_for_each_of_its_hosts() -> None:
     linked = {identity(1).id}
-    listener = ScoutCore(replace(announcement(2), is_linked=linked.__contains__), bytes(8), Random(2), 0)
+    listener = LanMulticastCore(replace(announcement(2), is_linked=linked.__contains__), bytes(8), Random(2), 0)
     ask = core(1).ask(0)
     assert answers_in(listener.on_datagram(0, ask, "10.0.0.1"))
     assert not answers_in(listener.on_datagram(10 * SECOND, ask, "10.0.0.1"))
@@ -75,7 +75,7 @@ def test_a_linked_node_is_answered_once_for_each_of_its_hosts() -> None:
 
 @pytest.mark.parametrize(("size", "pause_s"), [(1, 10), (2, 60)])
 def test_a_long_interval_applies_only_to_a_node_that_has_a_mesh(size: int, pause_s: int) -> None:
-    asker = ScoutCore(replace(announcement(1), size=lambda: size, interval_s=60.0), bytes(8), Random(1), 0)
+    asker = LanMulticastCore(replace(announcement(1), size=lambda: size, interval_s=60.0), bytes(8), Random(1), 0)
     for _ in range(20):
         now = asker.next_ask_ns
         asker.ask(now)
@@ -133,7 +133,7 @@ def test_a_restarted_node_is_told_at_once() -> None:
     other = core(2)
     before = announcement(1)
     for boot in (b"a" * 8, b"b" * 8):
-        ask = ScoutCore(before, boot, Random(1), 0).ask(0)
+        ask = LanMulticastCore(before, boot, Random(1), 0).ask(0)
         assert len(found_by(other.on_datagram(0, ask, "10.0.0.1"))) == 1
 
 
@@ -199,13 +199,13 @@ def test_a_flood_costs_a_bounded_number_of_verifications_answers_and_entries() -
         verified += 1
         return True
 
-    me = ScoutCore(
+    me = LanMulticastCore(
         lan_multicast_core.Announcement(made.mesh_tag, made.node, made.port, made.sign, verify), bytes(8), Random(0), 0
     )
     rng = random.Random(0)
     answers = 0
     for n in range(3 * lan_multicast_core.VERIFIES_PER_S):
-        boot = ScoutCore(announcement(2), rng.randbytes(8), Random(0), 0)
+        boot = LanMulticastCore(announcement(2), rng.randbytes(8), Random(0), 0)
         answers += len(answers_in(me.on_datagram(n, boot.ask(0), "10.0.0.2")))
     assert verified <= lan_multicast_core.VERIFIES_PER_S
     assert answers <= lan_multicast_core.ANSWERS_PER_S
@@ -214,12 +214,12 @@ def test_a_flood_costs_a_bounded_number_of_verifications_answers_and_entries() -
         len(inside.entries(memory)) <= REMEMBERED
         for memory in (inside.genuine(me), inside.answered(me), inside.hinted(me))
     )
-    later = ScoutCore(announcement(3), bytes(8), Random(0), 0).ask(0)
+    later = LanMulticastCore(announcement(3), bytes(8), Random(0), 0).ask(0)
     assert len(me.on_datagram(SECOND, later, "10.0.0.3")) == 2  # honest ones get through again
 
 
 def test_the_same_seed_asks_at_the_same_times() -> None:
-    def times(make: Callable[[], ScoutCore]) -> list[int]:
+    def times(make: Callable[[], LanMulticastCore]) -> list[int]:
         asker = make()
         return [asker.next_ask_ns for _ in range(12) if asker.ask(asker.next_ask_ns)]
 
@@ -275,7 +275,7 @@ def test_a_group_is_left_with_the_last_address_of_an_interface(version: int) -> 
 
     one, two, three, other = at("e0", 2, 1), at("e0", 2, 2), at("e0", 2, 3), at("e1", 3, 1)
     now: list[Interface] = []
-    scout = Scout(FakeEnv(), interfaces=lambda: now)
+    scout = LanMulticast(FakeEnv(), interfaces=lambda: now)
     heard: set[int] = set()  # as the kernel keeps it: by interface
     inside.scout_sockets(scout)[version] = SimpleNamespace(
         join=lambda each: heard.add(each.index), leave=lambda each: heard.remove(each.index)
@@ -290,7 +290,7 @@ def test_of_a_large_mesh_a_few_answer_and_each_asks_the_less_often() -> None:
     """So a thousand nodes are no storm: questions and answers in all grow with the mesh, not with its square."""
     size, asked = 400, core(0).ask(0)
     cores = [
-        ScoutCore(replace(announcement(number % 200 + 1), size=lambda: size), bytes(8), Random(number), 0)
+        LanMulticastCore(replace(announcement(number % 200 + 1), size=lambda: size), bytes(8), Random(number), 0)
         for number in range(size)
     ]
     answers = [answer for each in cores for answer in answers_in(each.on_datagram(0, asked, "10.0.0.1"))]

@@ -1,4 +1,4 @@
-"""Finds nodes on the LAN by multicast. This source is called the *scout*.
+"""Finds nodes on the LAN by multicast. In settings and reports, this source is named "scout".
 
 ``lan_multicast_core`` decides when to ask and whom to answer. This module adds the sockets and timers, and follows the
 network interfaces as they change. The failure of one interface is recorded, and does not affect the others.
@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer
-from ..discovery.lan_multicast_core import NONCE_BYTES, NodeFound, ScoutCore, SendAnswer
+from ..discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, NodeFound, SendAnswer
 from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
 from ..identity import NodeId
 from ..interfaces import Interface, Interfaces, system_interfaces
@@ -27,7 +27,7 @@ _ERRORS_MAX = 64
 _InterfaceKey: TypeAlias = tuple[int, int | str]  # the IP version, and the interface's index or else its address
 
 
-class Scout:
+class LanMulticast:
     """A ``Discovery`` by signed multicast. ``start`` never raises, and ``explain`` shows any failures."""
 
     name = "scout"
@@ -36,7 +36,7 @@ class Scout:
         self._env = env
         self._read_interfaces = interfaces
         self._port = port
-        self._core: ScoutCore | None = None  # only between ``start`` and ``stop``
+        self._core: LanMulticastCore | None = None  # only between ``start`` and ``stop``
         self._on_hint: Callable[[Hint], None] = _ignore
         self._loopback_only = False
         self._listens_at: Callable[[str], bool] = lambda host: True
@@ -55,7 +55,7 @@ class Scout:
         self._on_hint = on_hint
         self._loopback_only = announcement.loopback_only
         self._listens_at = announcement.listens_at
-        self._core = ScoutCore(
+        self._core = LanMulticastCore(
             announcement, self._env.entropy(NONCE_BYTES), self._env.rng("discovery/scout"), self._env.mono()
         )
         for version, make in ((4, SocketsV4), (6, SocketsV6)):

@@ -105,8 +105,8 @@ def _decode(raw: bytes) -> tuple[Datagram, Body]:
     return datagram, _bodies.decode(datagram.body)
 
 
-class ScoutCore:
-    """The state of one node's scout. ``nonce`` must be ``NONCE_BYTES`` random bytes, new at each start."""
+class LanMulticastCore:
+    """The state of one node's multicast discovery. ``nonce`` must be ``NONCE_BYTES`` random bytes, new at each start."""
 
     def __init__(self, announcement: Announcement, nonce: bytes, rng: Random, now: int) -> None:
         self.counts: Counter[str] = Counter()  # received datagrams, by their outcome

@@ -1,4 +1,4 @@
-"""The UDP sockets of the scout, two for each IP version.
+"""The UDP sockets of multicast discovery, two for each IP version.
 
 The *multicast* socket receives queries. All nodes of a host share its port, so it cannot receive an answer that is
 meant for one of them. The *unicast* socket has a port of its own. It sends queries and answers, and receives answers.
@@ -45,7 +45,7 @@ class MulticastSockets(ABC):
         self.unicast.bind(("", 0))
         loop = asyncio.get_running_loop()
         for sock in (self.multicast, self.unicast):
-            transport, _ = await loop.create_datagram_endpoint(lambda: _ScoutProtocol(self), sock=sock)
+            transport, _ = await loop.create_datagram_endpoint(lambda: _MulticastProtocol(self), sock=sock)
             self._transports.append(transport)
 
     def receive(self, raw: bytes, source: tuple[Any, ...]) -> None:
@@ -130,7 +130,7 @@ class SocketsV6(MulticastSockets):
         self.unicast.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
 
 
-class _ScoutProtocol(asyncio.DatagramProtocol):
+class _MulticastProtocol(asyncio.DatagramProtocol):
     def __init__(self, owner: MulticastSockets) -> None:
         self._owner = owner
 

@@ -210,10 +210,10 @@ class SystemEnv:
         return os.urandom(count)
 
     def discoveries(self) -> Sequence[Discovery]:
-        from ..discovery.lan_multicast import Scout
+        from ..discovery.lan_multicast import LanMulticast
         from ..discovery.mdns import MulticastDns
 
-        return [Scout(self, interfaces=self.interfaces), MulticastDns(self, interfaces=self.interfaces)]
+        return [LanMulticast(self, interfaces=self.interfaces), MulticastDns(self, interfaces=self.interfaces)]
 
     def machine_ids(self) -> Sequence[str]:
         return machine_ids()

@@ -15,7 +15,7 @@ from mesh.transport.handshake import KNOCK
 from mesh.transport.identity import KEY_BYTES, Identity
 from mesh.transport.pairing import MALFORMED, TRIES_MAX, WRONG_CODE, JoinerExchange, Offer, PairingFailed, read_offer
 
-SEARCH_S = 20.0  # guess: the scout repeats its query within 10 s, and mDNS needs about 2 s
+SEARCH_S = 20.0  # guess: multicast discovery repeats its query within 10 s, and mDNS needs about 2 s
 OTHERS_S = 5.0  # after a refusal: another member of this network may show the code
 GATHER_S = 1.5  # after the first offer, for those of other members: a responder of mDNS may wait for a second
 ANSWER_S = 10.0  # for a dial, and for each message

@@ -12,7 +12,7 @@ from typing import Any
 
 from mesh.transport.base import Announcement, Hint
 from mesh.transport.discovery.lan_multicast import GATHER_NS
-from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, ScoutCore, SendAnswer
+from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, SendAnswer
 from mesh.transport.errors import Misuse
 from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
@@ -24,7 +24,7 @@ def _ignore(_: Hint) -> None:
     """Discard a hint that arrives after ``stop``."""
 
 
-class SimScout:
+class SimLanMulticast:
     """``transport.base.Discovery`` by multicast, on the one network segment that all machines of a world share."""
 
     name = "scout"
@@ -32,7 +32,7 @@ class SimScout:
     def __init__(self, network: Network, process: Process) -> None:
         self._network = network
         self.process = process
-        self._core: ScoutCore | None = None
+        self._core: LanMulticastCore | None = None
         self._on_hint: Callable[[Hint], None] = _ignore
         self._timer: Occurrence | None = None
         self._is_mute = False  # a node that listens only on loopback sends nothing
@@ -44,7 +44,7 @@ class SimScout:
         self._on_hint = on_hint
         self._is_mute = announcement.loopback_only
         rng = self.process.stream("scout")
-        self._core = ScoutCore(announcement, rng.randbytes(NONCE_BYTES), rng, self.process.loop.now)
+        self._core = LanMulticastCore(announcement, rng.randbytes(NONCE_BYTES), rng, self.process.loop.now)
         self._network.segment[self] = None
         self._set_timer()
 
@@ -86,7 +86,7 @@ class SimScout:
             ]
             self._network.multicast(self.name, self.process.machine, recipients, raw)
 
-    def on_datagram(self, sender: SimScout, raw: bytes) -> None:
+    def on_datagram(self, sender: SimLanMulticast, raw: bytes) -> None:
         if self._core is None:
             return
         now = self.process.loop.now
