@@ -3,10 +3,10 @@
 A new neighbour with other statements is sent all of them, and news floods on links. Both use the control lane, ahead of
 the records of members. So a node knows the invitation of a member before it hears that the member is alive.
 
-``mesh/trust/statements.py`` defines the signed *statements*. The *charter* founds the mesh. A *ticket* is the key of an
-invitation, and identifies it. A *standing* is the name and role of an invited key. An *issuer* is a node with the role
-admin, which signs the *certificates* that allow other keys to have links for a limited time. *Replicas* are nodes that
-share one invitation. A mesh is *mixed* while its former secret still admits nodes without an invitation.
+``mesh/trust/statements.py`` defines the signed *statements*. The *charter* creates the mesh. A *ticket* is the key of
+an invitation, and identifies it. A *standing* is the name and role of an invited key. An *issuer* is a node with the
+role admin, which signs the *certificates* that allow other keys to have links for a limited time. *Replicas* are nodes
+that share one invitation. A mesh is *mixed* while its former secret still admits nodes without an invitation.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 Every signature covers the id of the mesh. A mesh that began with invitations has the id of its charter. One that
 began with a secret keeps the id that it had, so that its nodes can change one by one.
 
-The *charter* is the signed statement that founds a mesh by invitation. A *ticket* is the key of an invitation. It signs
-the statement by which a node accepts that invitation, and each statement begins with the key of its signer.
+The *charter* is the signed statement that creates a mesh by invitation. A *ticket* is the key of an invitation. It
+signs the statement by which a node accepts that invitation, and each statement begins with the key of its signer.
 """
 
 from __future__ import annotations

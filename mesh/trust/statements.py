@@ -6,7 +6,7 @@
           issuer, a node with the role admin ── Certificate
           any invited node ── Witness
 
-Each line names a key and what it may sign. The *spare key* founds the mesh, and is then needed only to replace an
+Each line names a key and what it may sign. The *spare key* creates the mesh, and is then needed only to replace an
 administrator's key. A *ticket* is a key pair that is made for one invitation, and given to the invited user.
 
 A statement depends only on statements with a lower ``Signed.order``. A statement that ends a right has a *cut*: the
@@ -51,7 +51,7 @@ class _Statement(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Charter(_Statement, frozen=True, tag=1):
-    """Founds a mesh, and names its first administrator's key. Its signer is the spare key.
+    """Creates a mesh, and names its first administrator's key. Its signer is the spare key.
 
     ``lifetime_ms`` is how long the certificates of this mesh last.
     """

@@ -70,7 +70,7 @@ class ConsensusExtension(Extension):
         metrics.gauge(
             "consensus_groups",
             "Groups of voters in the mesh. More than one were founded apart, and decide nothing.",
-            lambda: len(self.group.directory.groups) if self.is_founded else 0,
+            lambda: len(self.group.directory.groups) if self.is_bootstrapped else 0,
         )
         metrics.queue(
             "consensus_calls",
@@ -80,7 +80,7 @@ class ConsensusExtension(Extension):
         )
 
     @property
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """Whether this member knows of voters. Without them it imports nothing."""
         return self.context.has_space(SPACE) and bool(self.context.space(SPACE).live_keys())
 
@@ -106,13 +106,13 @@ class ConsensusExtension(Extension):
 
     @property
     def has_voters(self) -> bool:
-        """Whether voters were founded, and the mesh has not left them for etcd."""
-        return self.is_founded and VOTERS in (self.stores() or {VOTERS})
+        """Whether voters were bootstrapped, and the mesh has not left them for etcd."""
+        return self.is_bootstrapped and VOTERS in (self.stores() or {VOTERS})
 
     @property
     def has_consensus(self) -> bool:
         """Whether there are voters, or an etcd cluster."""
-        return self.is_founded or not self.uses_voters
+        return self.is_bootstrapped or not self.uses_voters
 
     @property
     def group(self) -> Group:
@@ -124,7 +124,7 @@ class ConsensusExtension(Extension):
                 self.context,
                 self.new_machine,
                 is_in_use=lambda: self.stores() <= {VOTERS},
-                before_founding=self._before_founding,
+                before_bootstrap=self._before_bootstrap,
             )
         return self._group
 
@@ -154,7 +154,7 @@ class ConsensusExtension(Extension):
             return VOTERS
         return min(self.inherited & self.stores(), default=None)
 
-    async def _before_founding(self, timeout: float) -> None:
+    async def _before_bootstrap(self, timeout: float) -> None:
         await self.leave_etcd(timeout)
         self.require_voters()
 

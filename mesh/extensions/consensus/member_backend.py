@@ -114,7 +114,12 @@ class MemberBackend(Backend):
     async def _return_to_voters(self, timeout: float) -> None:
         """Former voters continue if the members that brought the etcd run without it, but not if they are only off."""
         consensus = self._consensus
-        if consensus.url is None and not consensus.inherited and not consensus.uses_voters and consensus.is_founded:
+        if (
+            consensus.url is None
+            and not consensus.inherited
+            and not consensus.uses_voters
+            and consensus.is_bootstrapped
+        ):
             await self._context.wait_for("writes", CHOICES, timeout)
             present = {peer.name for peer in self._context.peers.values() if peer.is_present}
             locations = [location for store in consensus.stores() for location in self._choices.locations(store)]
@@ -126,7 +131,7 @@ class MemberBackend(Backend):
 
         def is_early() -> bool:
             consensus = self._consensus
-            is_known = consensus.stores() or (consensus.url is None and consensus.is_founded)
+            is_known = consensus.stores() or (consensus.url is None and consensus.is_bootstrapped)
             return not is_known and self._context.joining.awaits("writes", CHOICES)
 
         if not self._has_caught_up:

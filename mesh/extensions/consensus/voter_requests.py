@@ -37,7 +37,7 @@ class VotersRequest(ControlRequest, frozen=True, kw_only=True):
 
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
         consensus = ConsensusExtension.of(node)
-        if not isinstance(self, FoundVoters):  # that one can leave etcd, and checks by itself
+        if not isinstance(self, BootstrapVoters):  # that one can leave etcd, and checks by itself
             consensus.require_voters()
         voters = consensus.voters
         await self.change(voters)
@@ -52,14 +52,14 @@ class ListVoters(VotersRequest, frozen=True, tag="voters.list"):
     repeatable = True
 
 
-class FoundVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.found"):
+class BootstrapVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.found"):
     names: list[Name]
     force: bool = False
 
     async def danger(self, node: CoreNode) -> Danger:
         from mesh.extensions.consensus.group import dangers
 
-        return dangers.founding(_directory(node), self.names, self.force)
+        return dangers.bootstrap(_directory(node), self.names, self.force)
 
     async def change(self, voters: Voters) -> None:
         await voters.found(*self.names, force=self.force, timeout=self.timeout)

@@ -18,7 +18,7 @@ class NoQuorum(KeepersUnreachable):
     write, so it can still count. Repeating a call for a task is harmless.
     """
 
-    _has_no_voters = False  # none were founded, so this is no outage
+    _has_no_voters = False  # none were bootstrapped, so this is no outage
 
     def __init__(
         self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool, are_full: bool = False

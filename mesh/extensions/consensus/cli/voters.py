@@ -1,4 +1,4 @@
-"""``gossamer voters``: founds and changes the group that decides about locks, leaders and linearizable keys."""
+"""``gossamer voters``: bootstraps and changes the group that decides about locks, leaders and linearizable keys."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def replace(**options: Any) -> None:
 @_change
 @click.argument("group")
 def choose(**options: Any) -> None:
-    """Keep GROUP, if several were founded apart. The keys and locks of the others are given up.
+    """Keep GROUP, if several were bootstrapped separately. The keys and locks of the others are given up.
 
     GROUP is an id that `gossamer doctor` shows, or the name of one of its voters.
     """

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from mesh.extensions.consensus.group.directory import Directory
 
 
-def founding(directory: Directory, names: Sequence[object], force: bool) -> Danger:
+def bootstrap(directory: Directory, names: Sequence[object], force: bool) -> Danger:
     losses = _discarded(directory, [*directory.groups]) if force else []
     return Danger("voters.founded", {"voters": ", ".join(map(str, names))}, losses)
 

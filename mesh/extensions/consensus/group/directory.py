@@ -121,8 +121,8 @@ class Directory:
         return charter.group != group and not charter.founders and bool(known) and {*known} <= {*charter.replaces}
 
     def next_charter(self, group: str = "", founders: tuple[bytes, ...] = (), *, is_restore: bool = False) -> Charter:
-        """A charter that replaces all known ones. Without ``group`` it names a new one, after its founders: members
-        that found the same voters at the same time then found the same group.
+        """A charter that replaces all known ones. Without ``group`` it names a new one, after its initial voters:
+        members that found the same voters at the same time then found the same group.
 
         After the first, a generation is at least the wall time in seconds. So it is also above that of an earlier
         charter which this member has missed.

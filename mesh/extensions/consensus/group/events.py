@@ -19,7 +19,7 @@ class VotersLeaderChanged(Fact):
 
 @dataclass(frozen=True, slots=True)
 class VotersChanged(Fact):
-    """The voters were founded or changed. ``voters`` and ``learners`` are names, separated by commas."""
+    """The voters were bootstrapped or changed. ``voters`` and ``learners`` are names, separated by commas."""
 
     name: ClassVar[str] = "voters.changed"
     voters: str
@@ -28,7 +28,7 @@ class VotersChanged(Fact):
 
 @dataclass(frozen=True, slots=True)
 class VotersConflict(Fact):
-    """Several ``groups`` of voters were founded apart. None decides until a person runs ``gossamer voters choose``."""
+    """Several ``groups`` of voters were bootstrapped separately. None decides until a person runs ``gossamer voters choose``."""
 
     name: ClassVar[str] = "voters.conflict"
     level: ClassVar[str] = "warning"

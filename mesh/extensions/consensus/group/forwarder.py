@@ -26,7 +26,7 @@ TICK_S = 0.025  # while calls wait
 PATIENCE_S = 0.5  # after this time without an answer, or a third of its timeout, a call looks for another leader
 RESEND_S = 1.0  # and after this time it is sent to the same leader again
 PROBE_S_MAX = 0.25  # between two searches; the first ones follow each other at each tick
-FOUNDING_S = 1.0  # a call waits this long for the news that voters were founded
+BOOTSTRAP_S = 1.0  # a call waits this long for the news that voters were bootstrapped
 
 Kind = Literal["write", "read"]
 
@@ -184,7 +184,7 @@ class Forwarder:
     def has_no_hope(self, waited_s: float) -> bool:
         """Whether it is useless to wait for a single group."""
         joining = self._context.joining
-        is_early = waited_s < FOUNDING_S or joining.awaits("announcements", SPACE) or joining.awaits("required member")
+        is_early = waited_s < BOOTSTRAP_S or joining.awaits("announcements", SPACE) or joining.awaits("required member")
         return bool(self._directory.groups) or not is_early
 
     # -- answers

@@ -58,7 +58,7 @@ class Group:
         new_machine: Callable[[], StateMachine],
         *,
         is_in_use: Callable[[], bool],
-        before_founding: Callable[[float], Awaitable[None]],
+        before_bootstrap: Callable[[float], Awaitable[None]],
     ) -> None:
         self._context = context
         self._new_machine = new_machine
@@ -66,7 +66,7 @@ class Group:
         self.directory = Directory(context)
         self._disk = Disk(context)
         self.forwarder = Forwarder(context, self.directory, self._send)
-        self.voters = Voters(context, self.directory, self._ask, self._on_directory, before_founding)
+        self.voters = Voters(context, self.directory, self._ask, self._on_directory, before_bootstrap)
         self.replica: Replica | None = None
         self.leader_changes = 0
         self._announced: object = None
@@ -88,7 +88,7 @@ class Group:
             context.spawn(self._rejoin(), "restored voter")
 
     @property
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """Whether this member knows of voters."""
         return bool(self.directory.groups)
 
@@ -212,7 +212,7 @@ class Group:
         if (replica := self._replica_of(note.group)) is not None and note.receiver == replica.head.voter:
             replica.receive(note)
         elif note.receiver == self._disk.offered and note.group == self.directory.group:
-            self._on_directory()  # a founder begins with the first snapshot
+            self._on_directory()  # an initial voter begins with the first snapshot
             if self._disk.offered is not None:
                 charter = next(each for each in self.directory.charters.values() if each.group == note.group)
                 self._create(note.receiver, charter, Snapshot())

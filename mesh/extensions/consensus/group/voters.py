@@ -81,13 +81,13 @@ class Voters:
         directory: Directory,
         ask: Ask,
         on_written: Callable[[], None],
-        before_founding: Callable[[float], Awaitable[None]],
+        before_bootstrap: Callable[[float], Awaitable[None]],
     ) -> None:
         self._context = context
         self._directory = directory
         self._ask = ask
         self._on_written = on_written
-        self._before_founding = before_founding  # gets a timeout, and may refuse
+        self._before_bootstrap = before_bootstrap  # gets a timeout, and may refuse
         self._recovery: Recovery | None = None
 
     async def found(self, *names: str | NodeId, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
@@ -101,7 +101,7 @@ class Voters:
         if not 1 <= len(names) <= VOTERS_MAX:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
         await self._context.wait_for("first member")
-        await self._before_founding(until - self._context.clock())
+        await self._before_bootstrap(until - self._context.clock())
         if force and directory.groups:
             self._check_is_lost(await self._survey(self._group()))
         if force or not directory.groups:
@@ -135,9 +135,9 @@ class Voters:
                 and len(founders) == len(nodes)
                 and (force or not directory.groups)
             ):
-                # This one write founds the group. Until then, the members have only offered their ids.
+                # This one write bootstraps the group. Until then, the members have only offered their ids.
                 roster = Roster(1, founders, (), {each: directory.name(each) for each in founders})
-                self._context.dangers.begin(dangers.founding(directory, names, force))
+                self._context.dangers.begin(dangers.bootstrap(directory, names, force))
                 await self._publish(directory.next_charter(founders=founders), roster)
                 break
             if self._context.clock() >= until:
@@ -171,8 +171,9 @@ class Voters:
         await self._change("replacing a voter", until, new=node, old=leaving, discard=discard)
 
     async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
-        """Of groups that were founded apart, keep the one with this id, or with a voter of this name. The keys and
-        locks of the others are discarded. Later versions and tokens are greater than those of all the groups."""
+        """Of groups that were bootstrapped separately, keep the one with this id, or with a voter of this name. The
+        keys and locks of the others are discarded. Later versions and tokens are greater than those of all the
+        groups."""
         until = self._deadline(timeout)
         directory = self._directory
         chosen = directory.group_named(group)
@@ -217,7 +218,7 @@ class Voters:
         return [*self._describe(await self._survey(self._group(), to_seconds(timeout))).voters]
 
     async def status(self, *, timeout: float | timedelta = ASK_S) -> builtins.list[VoterGroup]:
-        """All groups of voters: none before the founding, and several if they were founded apart."""
+        """All groups of voters: none before the bootstrap, and several if they were bootstrapped separately."""
         surveys = await asyncio.gather(*(self._survey(each, to_seconds(timeout)) for each in self._directory.groups))
         return [*map(self._describe, surveys)]
 

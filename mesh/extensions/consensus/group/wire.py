@@ -31,7 +31,8 @@ class Record(Struct, array_like=True, frozen=True):
 class Charter(Record, frozen=True):
     """A person's decision that ``group`` is the group of this mesh. It ends the charters that it ``replaces``.
 
-    ``founders`` begin with an empty state. There are none if an existing group was chosen or recovered.
+    ``founders``, the initial voters, begin with an empty state. There are none if an existing group was chosen or
+    recovered.
     """
 
     group: str
@@ -137,7 +138,7 @@ class Inspect(Record, frozen=True, tag=20):
 
 
 class Enlist(Record, frozen=True, tag=21):
-    """Answer: the id with which the receiver can vote in ``group``, or None if it knows other groups. A founding
+    """Answer: the id with which the receiver can vote in ``group``, or None if it knows other groups. A bootstrap
     names no group; with ``force`` it replaces those that there are. The receiver stops using the id ``discard``."""
 
     group: str

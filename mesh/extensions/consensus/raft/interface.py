@@ -76,7 +76,7 @@ class Write:
 class Stored:
     """What is on a server's disk. It is empty on a server that joins a group.
 
-    The founders of a group all begin with the same ``Snapshot(1, 1, config, data)``, which is on their disks.
+    The initial voters of a group all begin with the same ``Snapshot(1, 1, config, data)``, which is on their disks.
     """
 
     state: HardState = field(default_factory=HardState)

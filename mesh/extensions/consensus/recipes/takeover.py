@@ -50,7 +50,7 @@ class Takeover:
 
     async def _was_unused_until(self, revision: int) -> bool:
         if revision < self._token:
-            return False  # the voters were restored, or founded anew
+            return False  # the voters were restored, or bootstrapped again
         with suppress(Compacted):
             async with aclosing(self._backend.watch(self._queue, self._token, timeout=TIMEOUT_S)) as watch:
                 async for changes in watch:

@@ -30,7 +30,7 @@ CHAOS_S = 8.0
 
 
 class CheckedGroup:
-    """Founds a group on the first three nodes, and checks it."""
+    """Bootstraps a group on the first three nodes, and checks it."""
 
     def __init__(self, world: World) -> None:
         self.world = world

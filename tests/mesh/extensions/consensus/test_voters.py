@@ -126,7 +126,7 @@ def test_a_founding_that_one_member_cannot_store_founds_nothing(bare: Mesh) -> N
     bare.nodes[2].failing_disk()
     with pytest.raises(ConsensusRefused, match=r"n3 .*agree"):
         bare.run(lambda it: it.voters.found("n1", "n2", "n3", timeout=2.0))
-    assert not any(group(each).is_founded for each in bare.nodes)
+    assert not any(group(each).is_bootstrapped for each in bare.nodes)
     bare.run(lambda it: it.voters.found("n1", "n2", "n4"))
     assert bare.count() == 1
 
