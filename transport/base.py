@@ -96,7 +96,7 @@ class Link(Protocol):
     def gather(self) -> None:
         """Batch all frames of this turn of the loop, including the first. Call it when several are about to be sent."""
 
-    def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
+    def has_capacity(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``try_send`` would accept a frame of ``size`` bytes now. Ask this before building an expensive frame.
 
         False counts as a refusal, so ``on_writable`` follows.
@@ -272,7 +272,7 @@ Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # why a cal
 
 
 class Usage(NamedTuple):
-    """The processor time and the resident memory of a process."""
+    """The CPU time and the resident memory of a process."""
 
     cpu_s: float
     memory_bytes: int

@@ -136,7 +136,7 @@ class Lanes:
         size = len(frame)
         if not 0 < size <= FRAME_BYTES_MAX:
             raise Misuse(f"a frame must have 1 to {FRAME_BYTES_MAX} bytes, got {size}")
-        if flow.queued and not self.has_room(lane, size, urgent):
+        if flow.queued and not self.has_capacity(lane, size, urgent):
             return False
         if urgent:
             flow.queue.insert(flow.urgent, frame)
@@ -156,7 +156,7 @@ class Lanes:
         flow.credit -= size
         return _frame_header(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
 
-    def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
+    def has_capacity(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``offer`` would accept ``size`` bytes now. If not, ``writable`` returns the lane later."""
         bound = self._config.outbound_bytes_max if lane else self._config.control_bytes_max + self.control_extra
         if urgent:

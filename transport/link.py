@@ -160,9 +160,9 @@ class EstablishedLink:
         if self._flush_timer is None and self._is_open and not self._is_blocked:
             self._flush_timer = self._env.call_at(self._env.mono(), self._flush_gathered)
 
-    def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
+    def has_capacity(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``try_send`` would accept ``size`` bytes now. If not, ``on_writable`` follows."""
-        return not self._is_open or self._lanes.has_room(lane, size, urgent)
+        return not self._is_open or self._lanes.has_capacity(lane, size, urgent)
 
     def unsent(self, lane: Lane) -> tuple[bytes, ...]:
         """Return the frames that wait in ``lane``. On a closed link, these were never sent."""

@@ -1,7 +1,7 @@
 """Describes a block by the entries that it shares with other blocks, its *sources*.
 
 Deleting one record changes its whole block. The delta of the new block takes one bit for each entry that stays, so it
-fits on a disk that has no room for both blocks.
+fits on a disk that has no free space for both blocks.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class Capture:
         self._code_of: dict[Marks, int] = {}
         self._codes: dict[str, bytearray] = {}
         self._kept_ids: dict[str, list[str] | None] = {}  # by key; None if they are too many
-        self._room = KEPT_IDS_MAX
+        self._ids_left = KEPT_IDS_MAX
         self.done = 0  # entries of top-level maps, for reports of progress
         self.total = sum(estimate_entries(doc, key) for key in self.keys)
 
@@ -83,10 +83,10 @@ class Capture:
     def _ids(self, key: str) -> Iterator[str]:
         """Like ``ids_in``. An export asks five times, so it keeps a few ids, which may lie among many tombstones."""
         if key not in self._kept_ids:
-            ids = list(islice(ids_in(self._doc, key), self._room + 1))
-            is_whole = len(ids) <= self._room
+            ids = list(islice(ids_in(self._doc, key), self._ids_left + 1))
+            is_whole = len(ids) <= self._ids_left
             self._kept_ids[key] = ids if is_whole else None
-            self._room -= len(ids) if is_whole else 0
+            self._ids_left -= len(ids) if is_whole else 0
         kept = self._kept_ids[key]
         return ids_in(self._doc, key) if kept is None else iter(kept)
 

@@ -102,12 +102,12 @@ class Cluster:
     put: Callable[[str, bytes], Awaitable[object]]
 
     def processor_s(self) -> float:
-        """The processor time of the servers and of this process so far. Needs Linux."""
+        """The CPU time of the servers and of this process so far. Needs Linux."""
         threads = (used_ns for process in self.servers.processes.values() for used_ns in _threads(process.pid))
         return time.process_time() + sum(threads) / 1e9
 
     async def turn(self, at_once: int) -> tuple[float, float, float]:
-        """Puts a second, the median of their milliseconds, and the microseconds of processor time for one."""
+        """Puts a second, the median of their milliseconds, and the microseconds of CPU time for one."""
         numbers = count()
         took: list[float] = []
         before = self.processor_s()

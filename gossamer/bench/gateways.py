@@ -1,7 +1,7 @@
 """What a call through an A2A gateway costs its processes, beside ``a2a-sdk``'s own server with its store in memory.
 
 Both answer the same JSON-RPC requests of one client, in short turns: a message that is answered by a message, and one
-that is answered by a finished task. The agent lives on the gateway's node, or on another one; then the processor time
+that is answered by a finished task. The agent lives on the gateway's node, or on another one; then the CPU time
 of both counts. ``python -m gossamer.bench.gateways [--json]``.
 """
 
@@ -102,7 +102,7 @@ async def serve_sdk() -> None:
 
 
 async def answer_cost(endpoints: dict[str, Any]) -> None:
-    """Print ``endpoints``. Then answer each line of input with the processor time used so far."""
+    """Print ``endpoints``. Then answer each line of input with the CPU time used so far."""
     print(json.dumps(endpoints), flush=True)
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -127,14 +127,14 @@ class Server:
         self._process.communicate()
 
     def used_s(self) -> float:
-        """Its processor time."""
+        """Its CPU time."""
         assert self._process.stdin is not None and self._process.stdout is not None
         print(file=self._process.stdin, flush=True)
         return float(self._process.stdout.readline())
 
 
 async def cost_ms(http: aiohttp.ClientSession, servers: list[Server], skill: str, number: int) -> float:
-    """Return the mean processor time that ``servers`` spend on a call."""
+    """Return the mean CPU time that ``servers`` spend on a call."""
     before = sum(server.used_s() for server in servers)
     for at in range(CALLS):
         message = {

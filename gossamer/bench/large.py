@@ -45,7 +45,7 @@ class Phase(NamedTuple):
     waiting_ms: float  # the longest step in wall time
     flush_ms: float | None = None  # p99
     took_s: float | None = None  # until the node had the whole space
-    own_ms: float | None = None  # the longest step in processor time of the loop's thread
+    own_ms: float | None = None  # the longest step in CPU time of the loop's thread
 
 
 class SpaceFigures(NamedTuple):

@@ -3,7 +3,7 @@
     python -m gossamer.bench.tables --large [RECORDS]
     python -m gossamer.bench.tables --restarts=FOLDER [RECORDS]    only starts and stops; FOLDER keeps the loaded data
 
-Each run of a node or a peer is a new process. Times are its processor time, with that of its threads and of the
+Each run of a node or a peer is a new process. Times are its CPU time, with that of its threads and of the
 processes that it starts. Imports are not counted. gossamer and SQLite keep two indexes, and Loro has none.
 """
 

@@ -1,7 +1,7 @@
 """The same operations in gossamer, pycrdt and loro, each with its default settings.
 
 Each operation is one transaction, and a second replica applies the updates one at a time. Both are measured with and
-without an observer. The libraries take turns, and the least processor time of ``ROUNDS`` counts.
+without an observer. The libraries take turns, and the least CPU time of ``ROUNDS`` counts.
 """
 
 from __future__ import annotations

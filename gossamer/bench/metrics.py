@@ -1,4 +1,4 @@
-"""What metrics add to the processor time of a message and of a call: ``python -m gossamer.bench.metrics [TURNS]``.
+"""What metrics add to the CPU time of a message and of a call: ``python -m gossamer.bench.metrics [TURNS]``.
 
 Metrics cannot be switched off. So two nodes in this process take short turns with their own code, and with the same
 code compiled without the statements that record. Each figure is the median of the ratios of neighbouring turns.

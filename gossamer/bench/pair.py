@@ -1,4 +1,4 @@
-"""Two nodes in this process, and what a feature adds to the processor time of their work."""
+"""Two nodes in this process, and what a feature adds to the CPU time of their work."""
 
 from __future__ import annotations
 

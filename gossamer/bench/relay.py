@@ -1,7 +1,7 @@
 """The cost of relaying through a member, and the duplicates of a broadcast among 30 nodes.
 
 A, B and C are three processes, and A has no link to C. So B relays A's messages and requests to C. The cost of that is
-the processor time that B needs more than C. ``python -m gossamer.bench relay [--json]``.
+the CPU time that B needs more than C. ``python -m gossamer.bench relay [--json]``.
 """
 
 from __future__ import annotations

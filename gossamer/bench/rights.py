@@ -1,4 +1,4 @@
-"""What the checks of a mesh by invitation add to processor time: ``python -m gossamer.bench.rights [TURNS]``.
+"""What the checks of a mesh by invitation add to CPU time: ``python -m gossamer.bench.rights [TURNS]``.
 
 Two nodes with a secret and two with invitations take short turns in this process. Each figure is the median of the
 ratios of neighbouring turns, and counts the sender and the receiver.

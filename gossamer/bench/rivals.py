@@ -112,7 +112,7 @@ class Library(ABC):
         """Close what ``prepare`` and ``connect`` have opened."""
 
     async def stream(self, count: int) -> dict[str, Any]:
-        """Publish at full speed. Returns the receiver's report, with the total time and the sender's processor time."""
+        """Publish at full speed. Returns the receiver's report, with the total time and the sender's CPU time."""
         began = time.perf_counter()
         cpu = time.process_time()
         await self.publish(count)

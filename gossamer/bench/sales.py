@@ -47,7 +47,7 @@ def tagged_sale(number: int) -> Sale:
 
 
 class Meter:
-    """The processor time of all threads and child processes, without that for making the records."""
+    """The CPU time of all threads and child processes, without that for making the records."""
 
     def __init__(self) -> None:
         self._uncounted_s = 0.0

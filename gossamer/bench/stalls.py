@@ -20,7 +20,7 @@ class Steps:
     def __init__(self) -> None:
         self.whole = 0.0  # wall time
         self.longest = 0.0  # the part of it in which any thread of this process computed
-        self.own = 0.0  # processor time of the loop's thread
+        self.own = 0.0  # CPU time of the loop's thread
 
     async def __aenter__(self) -> Steps:
         self._watch = asyncio.create_task(self._run())

@@ -67,7 +67,7 @@ def worker() -> Agent:
 
 
 async def serve(name: str, address: str, data: str) -> None:
-    """One of the other processes: for each line of standard input it prints its processor time."""
+    """One of the other processes: for each line of standard input it prints its CPU time."""
     async with Node(name, bootstrap=[address], data=data, **COMMON) as node:
         node.add(worker())
         await node.wait_for_members(2, timeout=20)
@@ -98,7 +98,7 @@ class Other:
         return (await self._process.stdout.readline()).decode()
 
     async def processor_s(self) -> float:
-        """Its processor time so far."""
+        """Its CPU time so far."""
         assert self._process.stdin is not None
         self._process.stdin.write(b"\n")
         return float(await self._line())

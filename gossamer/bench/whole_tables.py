@@ -1,6 +1,6 @@
 """Work on a whole table, beside SQLite and Loro: loads, files, a join, scans and deletes.
 
-Each figure comes from a new process, and the libraries take turns. It is the processor time of all threads, child
+Each figure comes from a new process, and the libraries take turns. It is the CPU time of all threads, child
 processes and both nodes. Imports and the opening of the data are left out, except for the commands. Work that writes
 counts until the node has stopped, so nothing can be put off. Each result is checked.
 

@@ -14,7 +14,7 @@ from mesh.transport.upkeep import UpkeepCall, skipped_ns
 
 LATE_NS = 50 * MILLISECOND  # a shorter delay is ordinary jitter
 STALL_NS = 500 * MILLISECOND  # after a longer delay, neighbours may have closed their links
-SAMPLE_NS = 100 * MILLISECOND  # between readings of the processor time, each of which is a system call
+SAMPLE_NS = 100 * MILLISECOND  # between readings of the CPU time, each of which is a system call
 
 
 class Timers:
@@ -53,7 +53,7 @@ class Timers:
         self._timers: dict[Hashable, Timer] = {}
         self._late_until = 0  # delays up to this time were reported
         self._sampled_at = env.mono()
-        self._busy = env.busy()  # the processor time at that moment
+        self._busy = env.busy()  # the CPU time at that moment
         self.stalled_at: int | None = None  # when the last stall of the loop ended
 
     @property

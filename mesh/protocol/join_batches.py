@@ -55,8 +55,8 @@ class JoinBatches:
         unknown = [*filterfalse(self._table.raws.__contains__, records)]
         if not unknown:
             return self._roster.on_records(peer, records, now)
-        has_room = len(records) + sum(map(len, self._waiting.values())) <= WAITING_MAX
-        if now < self._next_at and has_room and all(self._may_wait(peer, raw) for raw in unknown):
+        has_capacity = len(records) + sum(map(len, self._waiting.values())) <= WAITING_MAX
+        if now < self._next_at and has_capacity and all(self._may_wait(peer, raw) for raw in unknown):
             self._burst_until = now + BURST_NS
             is_first = not self._waiting
             self._waiting.setdefault(peer, []).extend(records)

@@ -19,8 +19,8 @@ from random import Random
 import msgspec
 
 from mesh.state.base.records import STORE
-from mesh.state.disk.room import SMALL_BYTES, growth_max
 from mesh.state.disk.volume import DiskSpace, VolumeFull
+from mesh.state.disk.write_limits import SMALL_BYTES, growth_max
 from mesh.transport.base import KeyRange, Put, StorageFault, StorageInUse
 from sim.base.trace import mark
 

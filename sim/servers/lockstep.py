@@ -68,9 +68,9 @@ class Session:
     def read(self) -> int:
         """Collect what the server has written, and return its size."""
         before = len(self.received)
-        while not self.has_ended and (room := BUFFER_BYTES_MAX - len(self.received)):
+        while not self.has_ended and (free_bytes := BUFFER_BYTES_MAX - len(self.received)):
             try:
-                data = self.socket.recv(min(room, CHUNK_BYTES))
+                data = self.socket.recv(min(free_bytes, CHUNK_BYTES))
             except BlockingIOError:
                 break
             except ConnectionError:

@@ -55,9 +55,9 @@ class Talk(RuleBasedStateMachine):
             self.wires[end].append(message)
             self.offered[end][lane].append(frame)
             return
-        has_room = self.ends[end].has_room(lane, size, urgent)
+        has_capacity = self.ends[end].has_capacity(lane, size, urgent)
         is_taken = self.ends[end].offer(lane, frame, urgent)
-        assert has_room == is_taken
+        assert has_capacity == is_taken
         if is_taken:
             offered = self.offered[end][lane]
             if urgent:  # before all in the queue that are not

@@ -1,4 +1,4 @@
-"""Interrupts the main thread at intervals of the process's processor time."""
+"""Interrupts the main thread at intervals of the process's CPU time."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 IDLE_THREADS_MAX = 4  # of ``Thread.SPARE``
 OFFLOADS_MAX = 4096  # queued or running; each caller keeps only a few in flight, so more than this is a bug
-# From this size on, ``compute`` uses a separate process. Starting one takes 0.2 s of processor time, as does a snapshot
+# From this size on, ``compute`` uses a separate process. Starting one takes 0.2 s of CPU time, as does a snapshot
 # of this size.
 HELPED_BYTES = 2 << 20
 THREAD_END_S = 0.1  # a thread with nothing left to do ends within microseconds

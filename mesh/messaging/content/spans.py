@@ -1,6 +1,6 @@
 """Spans: the timed pieces of work of one node, of which it keeps the latest in memory.
 
-Spans add a sixth to the processor time of an empty call. So a busy node records only some calls (``wants_call``), and
+Spans add a sixth to the CPU time of an empty call. So a busy node records only some calls (``wants_call``), and
 names and attributes are put together when a span is read.
 """
 

@@ -140,7 +140,7 @@ class Relay:
         links = self._next_hop(to, None) or self._links.values()
         relay_lane = Lane.SYNC if lane is Lane.SYNC else Lane.DIRECT
         # Check for space first, because encryption is expensive and a refused sender tries again.
-        if not any(link.has_room(relay_lane, size, urgent) for link in links):
+        if not any(link.has_capacity(relay_lane, size, urgent) for link in links):
             return False
         key = self._key(to)
         if key is None:

@@ -20,9 +20,9 @@ from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.pieces import Whole
 from mesh.state.disk.restore_mark import RestoreMark
-from mesh.state.disk.room import Room
 from mesh.state.disk.sweeper import Sweeper
 from mesh.state.disk.volume import disk_space
+from mesh.state.disk.write_limits import WriteLimits
 from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.trust.trust import Trust
@@ -100,13 +100,13 @@ class Services:
         """Whether this node has the statement that revokes it."""
         return self.trust is not None and self.trust.is_revoked(self.identity.id)
 
-    def room(self) -> Room:
+    def write_limits(self) -> WriteLimits:
         """Return what the volume can still take."""
         space = disk_space(self.storage)
         if space is None:
-            return Room()
+            return WriteLimits()
         spare = 0 if self.journal.is_full else space.free - space.headroom
-        return Room(spare, min((space.free + space.reserve) // 2, self.config.backlog_bytes_max))
+        return WriteLimits(spare, min((space.free + space.reserve) // 2, self.config.backlog_bytes_max))
 
     def later(self, call: Callable[[], None]) -> None:
         """Call at the next turn of the loop."""

@@ -60,7 +60,7 @@ from mesh.trust.statements import is_own_space
 COMPACTION_EVERY_NS = SECOND  # the shortest time between two attempts to compact
 CHECKPOINT_EVERY_NS = SECOND // 20  # shorter, since a restart replays all that a bulk load wrote after the last one
 MIGRATION_PAUSE_NS = SECOND // 4  # the shortest time between two steps of a migration
-MIGRATION_RETRY_NS = 60 * SECOND  # after a step that has failed, or found no room
+MIGRATION_RETRY_NS = 60 * SECOND  # after a step that has failed, or found no free space
 BULK_BYTES = 48 << 10  # this much between two flushes counts as a bulk load: about a thousand records
 BULK_WAIT_NS = (
     SECOND // 4
@@ -573,7 +573,7 @@ class Replica:
         return is_rested and migration.is_due(self.state) and not self.may_compact()
 
     def migrate(self) -> Actions:
-        """Convert some blocks of format 5, if the volume has room for them."""
+        """Convert some blocks of format 5, if the volume has free space for them."""
         began_ns = self.services.env.mono()
         self._migration_due_ns = began_ns + MIGRATION_RETRY_NS
         if (yield from migration.step(self.state)):

@@ -104,7 +104,7 @@ def test_nothing_urgent_outlasts_its_turn_and_all_is_signed_once_in_order(steps:
     had_room = True  # since the last time
     small = 0  # frames of this turn that are not full
     for step in steps:
-        frames, has_room = len(room.frames), not room.neighbour.waiting
+        frames, has_capacity = len(room.frames), not room.neighbour.waiting
         match step:
             case "urgent":
                 room.put(urgent=True)
@@ -117,8 +117,8 @@ def test_nothing_urgent_outlasts_its_turn_and_all_is_signed_once_in_order(steps:
             case "turn" | "time":
                 small = 0
                 room.env.run_for(0 if step == "turn" else 0.002)
-                had_room |= step == "time" and has_room
-                assert not (had_room and has_room) or room.signed >= owed
+                had_room |= step == "time" and has_capacity
+                assert not (had_room and has_capacity) or room.signed >= owed
         small += sum(frame.count < CONFIG.seal_items for frame in room.frames[frames:])
         assert small <= 1 + (step == "time")
     room.neighbour.waiting = 0

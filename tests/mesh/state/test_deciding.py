@@ -10,7 +10,7 @@ import pytest
 from crdt.engine.rewrite_cost import RewriteCost
 from mesh.base.state_config import StateConfig
 from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.room import Room
+from mesh.state.disk.write_limits import WriteLimits
 from mesh.state.replica.compaction import base, compactor
 from mesh.state.replica.model.actions import Actions, Bridge, RunOnThread, Save, SaveWithRetry, Start, Sweep
 from mesh.state.replica.model.snapshot import Snapshot
@@ -75,7 +75,7 @@ def empty_base() -> Base:
 
 
 def unplaced() -> Any:
-    host = SimpleNamespace(room=Room)
+    host = SimpleNamespace(write_limits=WriteLimits)
     return SimpleNamespace(prunes=False, base=empty_base(), host=host, compaction=SimpleNamespace())
 
 

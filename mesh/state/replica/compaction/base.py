@@ -27,7 +27,7 @@ from crdt.engine.rewrite_cost import RewriteCost
 from mesh.protocol.effects import Head, Held, Slot
 from mesh.state.base import records
 from mesh.state.disk import pieces
-from mesh.state.disk.room import COMMIT_BYTES
+from mesh.state.disk.write_limits import COMMIT_BYTES
 from mesh.state.replica.compaction import deltas, pruning
 from mesh.state.replica.model.actions import (
     Actions,
@@ -72,7 +72,7 @@ class NewBase(NamedTuple):
     lacking: Sequence[bytes] = ()  # the digests of the blocks that are not on disk yet
     blocks: Mapping[bytes, bytes] = {}  # these blocks, and perhaps others
     deltas: Mapping[bytes, Delta] = {}  # which are stored in place of some of them
-    needs_room: bool = False  # it fits only if its commit deletes what it replaces
+    needs_free_space: bool = False  # it fits only if its commit deletes what it replaces
 
 
 def read(state: SpaceState) -> Snapshot | None:
@@ -207,23 +207,23 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None], staying: Maps =
 
 
 def _squeeze(state: SpaceState, new: NewBase, staying: Maps = NO_MAPS) -> Deciding[NewBase | None]:
-    """Return ``new`` in a form that fits into one commit, if the volume has little room and there is such a form."""
+    """Return ``new`` in a form that fits into one commit, if the volume has little free space and there is such a form."""
     stored = state.base.blocks
     maps = new.snapshot.maps
-    room = state.host.room()
+    limits = state.host.write_limits()
     sizes = {block.digest: block.size for block in blocks_in(maps)}
-    if room.is_ample_for(len(new.raw) + sum([sizes[digest] for digest in new.lacking])):
+    if limits.is_ample_for(len(new.raw) + sum([sizes[digest] for digest in new.lacking])):
         return None
     found: dict[bytes, Delta] | None = {}
     if new.lacking:
         read = new.blocks.__getitem__
-        found = yield RunOnThread(partial(deltas.deltas_for, stored, maps, new.lacking, read, room.in_one_commit))
+        found = yield RunOnThread(partial(deltas.deltas_for, stored, maps, new.lacking, read, limits.in_one_commit))
     if found is None:
         return None
 
     whole = set(new.lacking) - found.keys()
     written = len(new.raw) + sum([sizes[digest] for digest in whole]) + sum([delta.size for delta in found.values()])
-    if written > room.in_one_commit:
+    if written > limits.in_one_commit:
         return None
     pinned = stored.in_use(maps, staying)
     all_deltas = {digest: delta for digest, delta in stored.deltas.items() if digest in pinned} | found
@@ -233,12 +233,14 @@ def _squeeze(state: SpaceState, new: NewBase, staying: Maps = NO_MAPS) -> Decidi
     freed += sum([delta.size for digest, delta in stored.deltas.items() if digest not in pinned])
     freed += _bytes_below(state, new.snapshot, enough=written + COMMIT_BYTES - freed)
     expandable = [block for block in blocks_in(maps) if block.digest in found]
-    commit = deltas.best_commit(expandable, all_deltas, pinned, deltas.Commit((), written, freed), state.host.room())
+    commit = deltas.best_commit(
+        expandable, all_deltas, pinned, deltas.Commit((), written, freed), state.host.write_limits()
+    )
     if commit is None:
         return None
     for digest in commit.expanded:
         del found[digest]
-    return new._replace(deltas=found, needs_room=True)
+    return new._replace(deltas=found, needs_free_space=True)
 
 
 def _bytes_below(state: SpaceState, snapshot: Snapshot, enough: int) -> int:
@@ -284,7 +286,7 @@ def _commits(state: SpaceState, new: NewBase) -> Iterator[list[Put]]:
     has_blocks = bool(new.snapshot.maps)
     group = stored.spare_record(stored.maps, new.lacking) if has_blocks else []
     # A commit needs its size a second time for a moment, which counts on a volume that is almost full.
-    size_max = min(PAGED_COMMIT_BYTES, state.host.room().in_one_commit // 8) if has_blocks else 0
+    size_max = min(PAGED_COMMIT_BYTES, state.host.write_limits().in_one_commit // 8) if has_blocks else 0
     size = 0
     for put in _unwritten(state, new):
         group.append(put)
@@ -337,11 +339,11 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     """Raise the floors to ``new``, commit it, and then delete what it replaces.
 
     If the commit fails, the old base is restored. That is impossible if ``is_joined``, because the document contains
-    the new base already. Such a commit is retried instead, as is one that needs room.
+    the new base already. Such a commit is retried instead, as is one that needs free space.
     """
     base = state.base
     before = {log: (log.floor, log.stub, log.frames, log.bytes) for log in state.logs.values()}
-    may_overtake = new.needs_room and not is_joined and base.unsaved is None
+    may_overtake = new.needs_free_space and not is_joined and base.unsaved is None
     pieces_before = base.pieces
     base.pieces = pieces.named(*new.head)
     swept = list(pieces_before)
@@ -373,15 +375,15 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     state.compaction.estimated_frames = 0
 
     deletes: list[KeyRange] = []
-    if new.needs_room:
-        base.needs_room = True
+    if new.needs_free_space:
+        base.needs_free_space = True
         base.blocks.on_queued(puts)
         deletes = [key_range for key_range in swept if not base.lent[key_range]]
         if _may_remove_blocks(state):
             deletes += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
     puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
     try:
-        yield SaveWithRetry(puts, deletes, may_overtake) if is_joined or new.needs_room else Save(puts)
+        yield SaveWithRetry(puts, deletes, may_overtake) if is_joined or new.needs_free_space else Save(puts)
     except StorageFault:
         yield Sweep(pieces.named(*new.head))
         if base.unsaved is new.raw:  # otherwise a newer base contains this one, and its commit is retried
@@ -396,7 +398,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
 
     if base.unsaved is new.raw:
         base.unsaved = None
-        base.needs_room = False
+        base.needs_free_space = False
         base.blocks.unsaved.clear()
         yield from pruning.forget(state)
     yield Sweep([key_range for key_range in swept if not base.lent[key_range]])
@@ -410,7 +412,7 @@ def sweep_blocks(state: SpaceState) -> Actions:
     is deleted while a base is being built, because that may reuse any stored block.
     """
     base = state.base
-    if base.needs_room and not base.is_held and _may_remove_blocks(state):
+    if base.needs_free_space and not base.is_held and _may_remove_blocks(state):
         # These had a reader when the base was queued. The journal merges their deletion with its commit.
         deletes = base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
         if deletes:
@@ -429,7 +431,7 @@ def expand_deltas(state: SpaceState) -> Actions:
     while stored.deltas and state.base.is_free and _may_remove_blocks(state):
         blocks = [block for block in blocks_in(stored.maps) if block.digest in stored.deltas]
         pinned = stored.in_use(stored.maps, maps_in(state.doc))
-        commit = deltas.best_commit(blocks, stored.deltas, pinned, deltas.Commit(), state.host.room())
+        commit = deltas.best_commit(blocks, stored.deltas, pinned, deltas.Commit(), state.host.write_limits())
         if commit is None:
             return
         state.base.hold()

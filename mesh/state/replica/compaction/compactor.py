@@ -80,9 +80,9 @@ def is_pressed(state: SpaceState) -> bool:
     """Whether the logs must be compacted at once, because longer ones might no longer fit beside their result."""
     compaction = state.compaction
     if abs(state.bytes - compaction.measured_at) >= MEASURE_EVERY_BYTES:
-        room = state.host.room()
+        limits = state.host.write_limits()
         compaction.measured_at = state.bytes
-        compaction.log_bytes_max = max(room.spare // 4, room.in_one_commit // 3)
+        compaction.log_bytes_max = max(limits.spare // 4, limits.in_one_commit // 3)
     return state.bytes >= compaction.log_bytes_max and state.bytes >= state.base.size
 
 

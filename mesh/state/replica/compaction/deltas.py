@@ -1,4 +1,4 @@
-"""Fits the blocks of a new base on a volume that has no room for them beside the old ones.
+"""Fits the blocks of a new base on a volume that has no free space for them beside the old ones.
 
 Such a block is first stored as a delta against the old blocks that it replaces (``crdt.core.block_deltas``). Later
 commits *expand* a few deltas each: they store the blocks, and delete the old ones that no other delta needs. The base
@@ -18,7 +18,7 @@ from typing import NamedTuple
 from crdt.core.block_deltas import Delta, delta_of
 from crdt.core.blocks import Block, Read, index_at
 from crdt.engine.paging import Maps
-from mesh.state.disk.room import Room
+from mesh.state.disk.write_limits import WriteLimits
 from mesh.state.replica.model.stored_blocks import StoredBlocks
 
 EXPANDED_BYTES_MAX = 4 << 20  # in one commit, unless it needs more to fit
@@ -62,7 +62,7 @@ def _candidates(stored: StoredBlocks, old_blocks: Sequence[Block], block: Block)
 
 
 def best_commit(
-    blocks: Iterable[Block], deltas: Mapping[bytes, Delta], pinned: Container[bytes], least: Commit, room: Room
+    blocks: Iterable[Block], deltas: Mapping[bytes, Delta], pinned: Container[bytes], least: Commit, limits: WriteLimits
 ) -> Commit | None:
     """Return ``least`` with the expansions of ``blocks`` that gain the most, or ``None`` if no such commit fits.
 
@@ -74,18 +74,18 @@ def best_commit(
     ]
     users = Counter(source.digest for delta in deltas.values() for source in delta.sources)
     _, written, freed = least
-    fitting = [(0, written, freed)] if written and room.admits(written, freed) else []
+    fitting = [(0, written, freed)] if written and limits.admits(written, freed) else []
     for count, block in enumerate(ordered, 1):
         delta = deltas[block.digest]
         written += block.size
         freed += delta.size
-        if written > room.in_one_commit or (fitting and written - least.written > EXPANDED_BYTES_MAX):
+        if written > limits.in_one_commit or (fitting and written - least.written > EXPANDED_BYTES_MAX):
             break
         for source in delta.sources:
             users[source.digest] -= 1
             if not users[source.digest] and source.digest not in pinned:
                 freed += source.size
-        if room.admits(written, freed):
+        if limits.admits(written, freed):
             fitting.append((count, written, freed))
     if not fitting:
         return None

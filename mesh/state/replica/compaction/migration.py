@@ -25,8 +25,8 @@ from mesh.transport.base import StorageFault
 
 STEP_BYTES = 512 << 10  # of blocks: about 8,000 small records, which a compaction or a stop has to wait for
 STEP_MULTIPLE = 1  # a step converts at least this multiple of the size of the base, which it writes again
-STEP_BYTES_MIN = 64 << 10  # with less room than for this, the migration waits
-ROOM_SHARE = 8  # a step takes at most this fraction of the free space, and gives it back when it ends
+STEP_BYTES_MIN = 64 << 10  # with less free space than for this, the migration waits
+FREE_SPACE_SHARE = 8  # a step takes at most this fraction of the free space, and gives it back when it ends
 
 
 def is_due(state: SpaceState) -> bool:
@@ -37,7 +37,7 @@ def is_due(state: SpaceState) -> bool:
 
 
 def step(state: SpaceState) -> Deciding[bool]:
-    """Convert the first blocks of format 5, unless the volume has little room. Returns whether that has succeeded."""
+    """Convert the first blocks of format 5, unless the volume has little free space. Returns whether that has succeeded."""
     step_bytes = _step_bytes(state)
     if not step_bytes:
         return False
@@ -47,8 +47,8 @@ def step(state: SpaceState) -> Deciding[bool]:
         if new is None:
             return False
         yield TransactionEnd("migration")
-        # On a volume that has filled meanwhile, the commit would wait for room, and delay those of the program.
-        if state.is_stale or state.base.is_outdated or new.needs_room:
+        # On a volume that has filled meanwhile, the commit would wait for free space, and delay those of the program.
+        if state.is_stale or state.base.is_outdated or new.needs_free_space:
             yield from base.drop(state, new)
             return False
         conversion.switch(state.doc, replacements)
@@ -61,7 +61,7 @@ def step(state: SpaceState) -> Deciding[bool]:
 def _step_bytes(state: SpaceState) -> int:
     """Return how much to convert now, which is 0 if the migration has to wait."""
     stored = state.base.blocks
-    allowed = state.host.room().spare // ROOM_SHARE - state.base.size
+    allowed = state.host.write_limits().spare // FREE_SPACE_SHARE - state.base.size
     # The replaced blocks stay for a reader, so the steps would add up and fill the volume.
     least = stored.bytes_by_format()[5] if stored.has_loans or stored.kept else STEP_BYTES_MIN
     return min(max(STEP_BYTES, STEP_MULTIPLE * state.base.size), allowed) if allowed >= least else 0

@@ -23,7 +23,9 @@ def shrink(state: SpaceState) -> Actions:
     """Compact the live document, unless it is unchanged since the last attempt. Call it whenever the volume is full."""
     yield Start(base.expand_deltas(state))
     is_small = not state.is_paged and state.base.size + state.bytes < BYTES_MIN
-    is_running = state.is_shrinking and not state.base.needs_room  # one that waits for room may need a successor
+    is_running = (
+        state.is_shrinking and not state.base.needs_free_space
+    )  # one that waits for free space may need a successor
     if is_small or is_running or state.backup.doubted or state.compaction.shrunk_at == _position(state):
         return
     # Other writes than deletes would be lost, and each loss would outdate the compaction.
@@ -68,7 +70,7 @@ def _compact_part(state: SpaceState) -> Deciding[bool]:
     """
     yield from _settle(state)
     yield from base.expand_deltas(state)
-    commit_bytes = state.host.room().in_one_commit
+    commit_bytes = state.host.write_limits().in_one_commit
     part_bytes = (commit_bytes - state.base.size) // 2
     is_useful = part_bytes > commit_bytes // 8 and state.bytes > commit_bytes // 3
     if not is_useful or not state.base.is_free or state.base.holes:

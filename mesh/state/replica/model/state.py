@@ -63,7 +63,7 @@ class NodeResources:
         self.cache = services.cache
         self.journal = services.journal  # only to check for a fault: writes are actions
         self.restore = services.restore
-        self.room = services.room
+        self.write_limits = services.write_limits
         self.visitor_numbers = services.visitor_numbers
         self.has_ended = owner.has_ended
 
@@ -101,7 +101,7 @@ class Base:
         self.lacking_alike: set[NodeId] = set()  # the members that are known to have the same gaps
         self.pieces: list[KeyRange] = []  # the range of its keys, if it is too large for one record
         self.unsaved: Bytes | None = None  # its bytes, until they are on disk
-        self.needs_room = False  # they fit there only if the same commit deletes what they replace
+        self.needs_free_space = False  # they fit there only if the same commit deletes what they replace
 
         # Readers, whose records must not be deleted yet.
         self.comparisons = 0  # running comparisons of a former document with the live one; they read the blocks of both

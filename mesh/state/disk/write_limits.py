@@ -15,7 +15,7 @@ def growth_max(written: int) -> int:
     return 0 if written <= SMALL_BYTES else written // GROWTH_SHARE + COMMIT_BYTES
 
 
-class Room(NamedTuple):
+class WriteLimits(NamedTuple):
     """What a compaction may write, in bytes. These are estimates of what ``space_budget.py`` will admit."""
 
     spare: int = sys.maxsize  # beside all that is stored
