@@ -17,7 +17,7 @@ from crdt import (
     VectorClock,
 )  # fmt: skip
 from crdt.core.path import as_steps
-from crdt.engine.retirement import Mark
+from crdt.engine.retirement import Barrier
 from crdt.sequence.purge import Purge
 from tests import inside
 from tests.acts import ACTORS, ARGUMENTS, PATHS, Action, actions, perform, random_argument
@@ -154,7 +154,10 @@ class History:
                 self.changes += made
                 self.purges += [(each, before) for each in made if any(isinstance(op, Purge) for op in each.ops)]
                 self.marks += [
-                    (each.actor, each.seq + at) for each in made for at, op in enumerate(each.ops) if type(op) is Mark
+                    (each.actor, each.seq + at)
+                    for each in made
+                    for at, op in enumerate(each.ops)
+                    if type(op) is Barrier
                 ]
             case ("round", at):  # of questions and answers; what makes everybody forget is known to one only
                 self.settle()

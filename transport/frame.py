@@ -12,8 +12,8 @@ sequence number prove that their node has equivocated.
 The signature covers the hash of the body, and not the body itself. So a *stub*, which has that hash in place of the
 body, can still be verified.
 
-The id of a mesh changes with its secret. Frames and stubs from before such a change are *marked*: they are prefixed
-with a zero byte and the 16-byte id under which they were signed. Marked frames stay on disk, and are never accepted
+The id of a mesh changes with its secret. Frames and stubs from before such a change are prefixed
+with a zero byte and the 16-byte id under which they were signed. Prefixed frames stay on disk, and are never accepted
 from a link.
 """
 
@@ -34,9 +34,9 @@ STREAM_BYTES_MAX = 128
 HASH_BYTES = 16
 GENESIS = bytes(HASH_BYTES)  # the ``previous`` of the first frame of a log
 PURPOSE = b"frame"
-MARK = b"\0"  # no version is 0, so the first byte shows whether a frame is marked
-MARK_BYTES = 1 + MESH_ID_BYTES
-# Stands for the mesh id in the mark of a frame from a data directory of format 1, which did not keep former ids.
+PREFIX_START = b"\0"  # no version is 0, so the first byte shows whether a frame is prefixed
+PREFIX_BYTES = 1 + MESH_ID_BYTES
+# Stands for the mesh id in the prefix of a frame from a data directory of format 1, which did not keep former ids.
 NO_LONGER_KNOWN = bytes(MESH_ID_BYTES)
 
 _HEADER = struct.Struct(">BB8s40sQHIQ16sB")
@@ -47,7 +47,7 @@ KIND_CHANGES = 1  # the log of a space, which is stored on disk and repaired wit
 KIND_TOPIC = 2  # published messages; the log lasts until its node stops, and its frames are kept briefly in memory
 BODY_HASH_BYTES = 32
 STUB_BYTES_MIN = _HEADER.size + 1 + BODY_HASH_BYTES + SIGNATURE_BYTES
-STUB_BYTES_MAX = MARK_BYTES + _HEADER.size + STREAM_BYTES_MAX + BODY_HASH_BYTES + SIGNATURE_BYTES
+STUB_BYTES_MAX = PREFIX_BYTES + _HEADER.size + STREAM_BYTES_MAX + BODY_HASH_BYTES + SIGNATURE_BYTES
 
 
 def is_signed_frame(raw: bytes) -> bool:
@@ -93,8 +93,8 @@ class SignedFrame:
     last: int  # sequence of the last operation in it
     hlc: int  # its time by the origin's hybrid logical clock; a topic frame has flags in the low bits
     previous: bytes
-    digest: bytes  # hash of its stub without a mark: the next frame's ``previous``, and the chain head
-    former: bytes  # the mesh id in its mark, or empty if it has no mark
+    digest: bytes  # hash of its stub without a prefix: the next frame's ``previous``, and the chain head
+    former: bytes  # the mesh id in its prefix, or empty if it has no prefix
     read: Any  # a cache of the decoded body, for the next reader of this object
     place: Any  # a cache of its position in its log and on disk
     is_shared: bool  # several nodes read this same object, as in the simulator
@@ -120,14 +120,14 @@ class SignedFrame:
         return self._stub
 
     def is_authentic(self, mesh: Mesh, suite: Suite) -> bool:
-        """Whether it belongs to ``mesh``, and its origin has signed it. A marked frame is checked by its mark's id.
+        """Whether it belongs to ``mesh``, and its origin has signed it. A prefixed frame is checked by its prefix's id.
 
         This takes about 40 us, and may be called on any thread.
         """
         return self.mesh_tag == mesh.tag and self.is_signed_under(self.former or mesh.id, suite)
 
     def is_signed_under(self, mesh_id: bytes, suite: Suite) -> bool:
-        """Whether its origin has signed it under ``mesh_id``, regardless of its mark."""
+        """Whether its origin has signed it under ``mesh_id``, regardless of its prefix."""
         if self._proven != (mesh_id, suite):
             if not verify(suite, self.origin[:32], PURPOSE, mesh_id, self._signed, self.signature):
                 return False
@@ -190,18 +190,18 @@ def seal(
 
 def span_of(raw: bytes) -> tuple[int, int]:
     """Return the first and last sequence number of a frame that is known to be valid, ten times faster than parsing."""
-    first, _, count = _SPAN.unpack_from(raw, _SPAN_AT + (MARK_BYTES if is_marked(raw) else 0))
+    first, _, count = _SPAN.unpack_from(raw, _SPAN_AT + (PREFIX_BYTES if is_prefixed(raw) else 0))
     return first, first + count - 1
 
 
-def is_marked(raw: bytes) -> bool:
+def is_prefixed(raw: bytes) -> bool:
     """Whether a frame or stub, parsed before, was signed under a former id of the mesh."""
-    return raw.startswith(MARK)
+    return raw.startswith(PREFIX_START)
 
 
-def marked(raw: bytes, mesh_id: bytes) -> bytes:
-    """Mark a frame or stub as signed under ``mesh_id``, a former id of the mesh."""
-    return MARK + mesh_id + raw
+def prefixed(raw: bytes, mesh_id: bytes) -> bytes:
+    """Prefix a frame or stub as signed under ``mesh_id``, a former id of the mesh."""
+    return PREFIX_START + mesh_id + raw
 
 
 def parse(raw: bytes) -> SignedFrame:
@@ -210,7 +210,7 @@ def parse(raw: bytes) -> SignedFrame:
 
 
 def _read(raw: bytes) -> SignedFrame:
-    at = MARK_BYTES if raw.startswith(MARK) else 0
+    at = PREFIX_BYTES if raw.startswith(PREFIX_START) else 0
     if not _HEADER.size + 1 + SIGNATURE_BYTES < len(raw) - at <= FRAME_BYTES_MAX:
         raise FrameInvalid(None, f"invalid frame size: {len(raw)} bytes")
     version, kind, tag, origin, first, items, count, hlc, previous, name_len = _HEADER.unpack_from(raw, at)
@@ -244,10 +244,10 @@ def _read(raw: bytes) -> SignedFrame:
     return frame
 
 
-def _set_stub(frame: SignedFrame, mark: bytes, stub: bytes) -> None:
-    frame._stub = mark + stub if mark else stub
+def _set_stub(frame: SignedFrame, prefix: bytes, stub: bytes) -> None:
+    frame._stub = prefix + stub if prefix else stub
     frame._proven = None
-    # The digest leaves out the mark, so that marking a frame does not break the chain.
+    # The digest leaves out the prefix, so that prefixing a frame does not break the chain.
     frame.digest = hashlib.sha256(stub).digest()[:HASH_BYTES]
 
 
@@ -266,7 +266,7 @@ def parse_stub(raw: bytes) -> SignedFrame:
     """
     if not STUB_BYTES_MIN <= len(raw) <= STUB_BYTES_MAX:
         raise FrameInvalid(None, f"invalid frame stub size: {len(raw)} bytes")
-    at = MARK_BYTES if is_marked(raw) else 0
+    at = PREFIX_BYTES if is_prefixed(raw) else 0
     split = len(raw) - SIGNATURE_BYTES - BODY_HASH_BYTES
     if at + _HEADER.size + raw[at + _HEADER.size - 1] != split:
         raise FrameInvalid(None, "malformed frame stub")

@@ -1,7 +1,7 @@
 """The reserved keys under which tables and defaults keep their marks.
 
 A *mark* is replicated metadata that the data itself cannot show, such as that a record or a default was deleted.
-``tables.reading`` and ``defaults.marks`` list them. They are unrelated to ``Store.mark`` and to the operation ``Mark``.
+``tables.reading`` and ``defaults.marks`` list them. They are unrelated to ``Store.mark``.
 
 Marks are registers in ordinary maps, so they need no operations of their own. Values, keys, events and conflicts leave
 them out.

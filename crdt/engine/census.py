@@ -1,7 +1,7 @@
 """One round of garbage collection as its leader sees it. ``garbage`` runs it, and explains why it is safe.
 
-The *leader* is the replica that has begun the round. It lists its garbage, and writes a ``Mark`` operation. Another
-actor *answers* with any change that depends on that mark, which proves that it has seen the removals in the list.
+The *leader* is the replica that has begun the round. It lists its garbage, and writes a ``Barrier`` operation. Another
+actor *answers* with any change that depends on that barrier, which proves that it has seen the removals in the list.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from crdt.core.causal import Store
 from crdt.core.path import Step
 from crdt.engine.change import Change
-from crdt.engine.retirement import Mark
+from crdt.engine.retirement import Barrier
 
 
 class GarbagePart(NamedTuple):
@@ -25,15 +25,15 @@ class GarbagePart(NamedTuple):
 
 
 class Census:
-    """The garbage that the leader has found, and the actors that have answered its mark."""
+    """The garbage that the leader has found, and the actors that have answered its barrier."""
 
-    __slots__ = ("answered", "attempts", "clock", "closed", "leader", "mark_seq", "parts")
+    __slots__ = ("answered", "attempts", "barrier_seq", "clock", "closed", "leader", "parts")
 
     def __init__(
-        self, leader: str, mark_seq: int, clock: Sequence[int], closed: Iterable[int], parts: list[GarbagePart]
+        self, leader: str, barrier_seq: int, clock: Sequence[int], closed: Iterable[int], parts: list[GarbagePart]
     ) -> None:
         self.leader = leader
-        self.mark_seq = mark_seq  # the sequence number of the ``Mark`` in the leader's log
+        self.barrier_seq = barrier_seq  # the sequence number of the ``Barrier`` in the leader's log
         self.clock = list(clock)  # when the census was taken
         self.closed = frozenset(closed)  # the actors that were retired by then, and need not answer
         self.parts = parts  # discarded from the end
@@ -43,10 +43,10 @@ class Census:
     def on_applied(self, index: int, changes: Iterable[Change]) -> bool:
         """Look for an answer in the changes of actor number ``index``. Returns False if the census must end."""
         for change in changes:
-            if change.deps.get(self.leader, 0) >= self.mark_seq:
+            if change.deps.get(self.leader, 0) >= self.barrier_seq:
                 self.answered[index] = None
-            # Another leader wins if it has asked after seeing our mark, or concurrently and with a lower name.
+            # Another leader wins if it has asked after seeing our barrier, or concurrently and with a lower name.
             would_win = index in self.answered or change.actor.encode() < self.leader.encode()
-            if would_win and any(type(op) is Mark and op.asks for op in change.ops):
+            if would_win and any(type(op) is Barrier and op.asks for op in change.ops):
                 return False
         return True

@@ -4,8 +4,8 @@ A removal leaves metadata for operations that had not seen it: the dots of a rem
 the tombstones of a text. Discarding that is itself an operation in a log. So all replicas discard the same, and equal
 clocks still mean equal states. In a join, what one side has seen and lacks, the other side discards too.
 
-A leader takes a *census* of such metadata, and then writes a ``Mark``. Each replica answers with any change that
-depends on the mark. Once all actors that are not retired have answered, any further operation comes from:
+A leader takes a *census* of such metadata, and then writes a ``Barrier``. Each replica answers with any change that
+depends on the barrier. Once all actors that are not retired have answered, any further operation comes from:
 
 1. an actor that has answered. It was written after the answer, so its author had seen all removals in the census.
 2. a retired actor. An answer depends on all that its replica had accepted of that log, so the leader has it too. This
@@ -16,7 +16,8 @@ depends on the mark. Once all actors that are not retired have answered, any fur
 So the leader may then discard what is in the census and has not changed since.
 
 Two purges of one sequence must not be concurrent, so of two leaders one gives up (``Census.on_applied``). Each needs
-the other's answer, which arrives after the other's mark. A snapshot may hide such a mark, so a join ends a census too.
+the other's answer, which arrives after the other's barrier. A snapshot may hide such a barrier, so a join ends a census
+too.
 
 Source: causal stability, Baquero, Almeida and Shoker 2014 (arXiv:1710.04469, section 5). Here replicas answer, since
 none keeps the clocks of the others.
@@ -35,13 +36,13 @@ from crdt.core.causal import Store
 from crdt.core.path import Step, as_wire, below
 from crdt.core.slots import Slots
 from crdt.engine.census import Census, GarbagePart
-from crdt.engine.retirement import Mark
+from crdt.engine.retirement import Barrier
 from crdt.engine.writer import DocumentWriter
 from crdt.sequence.nested import ListStore
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
-ASK_AGAIN = 8  # attempts after which the mark is repeated: a replica that got it in a snapshot does not answer
+ASK_AGAIN = 8  # attempts after which the barrier is repeated: a replica that got it in a snapshot does not answer
 
 # Work is counted in objects or elements that are visited.
 STEP_WORK = 1024  # one step, of a few milliseconds
@@ -103,7 +104,7 @@ def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: I
         else:
             yield from _take_census(doc, is_enough, is_awaited)
     if doc._root.is_asked:
-        doc.write(Mark("", asks=False))
+        doc.write(Barrier("", asks=False))
 
 
 def _other_writers(doc: DocumentWriter) -> list[int]:
@@ -122,7 +123,7 @@ def _unanswered(doc: DocumentWriter, census: Census, is_awaited: IsAwaited) -> l
 
 
 def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
-    """Search for garbage and write a mark. If no answer is needed, discard the garbage at once instead."""
+    """Search for garbage and write a barrier. If no answer is needed, discard the garbage at once instead."""
     parts: list[GarbagePart] = []
     for work in _search(doc._root, (), b"", parts):
         yield work, 0
@@ -145,8 +146,8 @@ def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited
 
 
 def _ask(doc: DocumentWriter) -> None:
-    doc.write(Mark("", asks=True))
-    doc._root.backoff = 0  # the mark has set it, but a leader does not wait for itself
+    doc.write(Barrier("", asks=True))
+    doc._root.backoff = 0  # the barrier has set it, but a leader does not wait for itself
 
 
 def _discard(doc: DocumentWriter, census: Census, is_valid: Callable[[], bool]) -> Iterator[Progress]:

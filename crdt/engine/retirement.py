@@ -29,16 +29,16 @@ from crdt.core.slots import Slots
 from crdt.core.value import Value, sorted_keys
 from crdt.types.map import MapStore
 
-# After another leader's mark, a replica begins no census in this many calls of ``collect_garbage``. Otherwise two
+# After another leader's barrier, a replica begins no census in this many calls of ``collect_garbage``. Otherwise two
 # leaders could end each other's census for ever. The pause is long enough if all replicas answer without delay.
 BACKOFF_ATTEMPTS = 2
 
 
 class Root(MapStore):
-    """The top-level map of a document, with the state that ``Retire`` and ``Mark`` change."""
+    """The top-level map of a document, with the state that ``Retire`` and ``Barrier`` change."""
 
     closed: dict[int, int] = msgspec.field(default_factory=dict)  # the end of each closed log, by actor number
-    forgets: bool = False  # whether any ``Mark`` was seen, after which tombstones may be purged
+    forgets: bool = False  # whether any ``Barrier`` was seen, after which tombstones may be purged
     is_asked: bool = False  # whether a leader waits for this replica's next change
     backoff: int = 0  # the chances to lead that are still to be skipped
 
@@ -80,11 +80,11 @@ class Retire(Op, tag=44):
         needs.seen(self.closes)  # so that each replica has a log up to its end before it closes it
 
 
-class Mark(Op, tag=45):
+class Barrier(Op, tag=45):
     """A point in the causal order that changes no value. With ``asks``, each replica is to write a change after it.
 
     Garbage collection uses it to learn what the other replicas have seen (``garbage``). A replica that has seen any
-    mark no longer chooses a tombstone as the parent of an insertion (``Fugue.hook``).
+    barrier no longer chooses a tombstone as the parent of an insertion (``Fugue.hook``).
     """
 
     shows: ClassVar[bool] = False
@@ -106,4 +106,4 @@ def _check_top(op: Op) -> None:
 
 
 enter_operation(Retire)
-enter_operation(Mark)
+enter_operation(Barrier)

@@ -28,7 +28,7 @@ from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Events, conflicts_under
 from crdt.engine.history import History
-from crdt.engine.retirement import Mark, Retire
+from crdt.engine.retirement import Barrier, Retire
 from crdt.engine.stale import Stale
 from crdt.engine.tree import Tree
 from crdt.types.map import Delete, MapStore
@@ -118,7 +118,7 @@ class DocumentWriter(Tree):
         lowest name writes this change.
         """
         if len(self._news) > CAUSES_FEW and self.actor < min(map(self.actors.names.__getitem__, self._news)):
-            self.write(Mark("", False))
+            self.write(Barrier("", False))
 
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change at the end of the block.

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-MARK = "\0"  # between a name and the number of its stream
+SEPARATOR = "\0"  # between a name and the number of its stream
 GENERATION_MAX = 999_999
-MARK_BYTES_MAX = 7  # of the mark and the number together
+SUFFIX_BYTES_MAX = 7  # of the separator and the number together
 
 
 def read_stream(stream: str) -> tuple[str, int]:
     """Split a stream into the name of its space and its generation."""
-    name, mark, number = stream.rpartition(MARK)
-    is_number = number.isascii() and number.isdigit() and number[0] != "0" and len(number) < MARK_BYTES_MAX
-    if name and mark and is_number:
+    name, separator, number = stream.rpartition(SEPARATOR)
+    is_number = number.isascii() and number.isdigit() and number[0] != "0" and len(number) < SUFFIX_BYTES_MAX
+    if name and separator and is_number:
         return name, int(number)
     return stream, 0
 
@@ -54,7 +54,7 @@ class Generations:
     def stream_of(self, name: str) -> str:
         """Return the current stream of the space ``name``."""
         generation = self[name]
-        return f"{name}{MARK}{generation}" if generation else name
+        return f"{name}{SEPARATOR}{generation}" if generation else name
 
     def is_over(self, stream: str) -> bool:
         """Whether the space on this stream was dropped."""

@@ -23,7 +23,7 @@ from crdt.types.bounded import ForgetBounded
 from crdt.types.counter import Forget
 from crdt.types.text import PurgeText
 from mesh.base.messages import SnapshotPart
-from mesh.protocol.generations import MARK
+from mesh.protocol.generations import SEPARATOR
 from mesh.state.base.rights import GRANT_BYTES, OWN_ENTRIES, UNLIMITED
 from mesh.state.replica.model.fork_proof import Proof
 from mesh.state.replica.model.snapshot import Snapshot
@@ -460,7 +460,7 @@ def _smuggle(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
         for replica, link in product(replicas, links_of(node)):
             fault.fire()
             runtime._send(link.peer, SnapshotPart(replica.name, 1, 0, 1, snapshot(replica)))
-            stream = rng.choice((replica.name, f"{replica.title}{MARK}9"))  # the second would drop the space
+            stream = rng.choice((replica.name, f"{replica.title}{SEPARATOR}9"))  # the second would drop the space
             prefix = rng.choice([LOG_BEGINS, OWN_ENTRIES, rng.choice(list(runtime.trust.held))[:GRANT_BYTES]])
             log = prefix + rng.randbytes(LOG_BYTES - len(prefix))
             frame = first_frame(stream, log)

@@ -150,7 +150,7 @@ def test_a_change_names_only_the_newest_of_what_it_rests_on() -> None:
 
 
 def test_who_asked_is_named_also_under_newer_changes() -> None:
-    """Found while changes began to name only the newest: an answer has to name who asked (``Mark``)."""
+    """Found while changes began to name only the newest: an answer has to name who asked (``Barrier``)."""
     asker, other, last = docs = [Document(name) for name in ("asker", "other", "last")]
 
     def share() -> None:

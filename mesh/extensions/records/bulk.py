@@ -1,7 +1,7 @@
 """Compares many records with the same keepers at once, and changes their keepers at once.
 
 The steps are those of ``reconciler`` and ``writer``, for the usual case only: all copies have the same entries. A
-record then costs one mark in each round. Any other record is returned to the caller, which treats it alone.
+record then costs one fingerprint in each round. Any other record is returned to the caller, which treats it alone.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from mesh.core.extension import Context
 from mesh.extensions.records.client import Client
+from mesh.extensions.records.fingerprints import pack
 from mesh.extensions.records.keeper import BULK_MIN, Keeper
 from mesh.extensions.records.log import NONCE_BITS, Answers, extended, is_majority, members_with, next_ballot
-from mesh.extensions.records.marks import pack
 from mesh.extensions.records.wire import DIFFERENT, OUT_OF_STEP, Answer, Code, Config, Header, Many, Phase, Survey, Tail
 
 IN_STEP_S = (0.0, 0.05, 0.2, 0.5, 1.0)  # before each try, while a change of keepers is on its way to some copies
@@ -125,7 +125,7 @@ class Bulk:
             headers, lagging = await self._prepare(headers, learners, old)
             outcomes.update((header.key, Outcome.LATER) for header in lagging)
 
-        # A keeper promises only if its log is the marked one. So that log is the best of the majority.
+        # A keeper promises only if its log is the fingerprinted one. So that log is the best of the majority.
         ballot = next_ballot(headers, self._rng.getrandbits(NONCE_BITS))
         headers, answers = await self._vote(headers, old.keepers, Many(Phase.CLAIM, old, ballot), joint, learners)
         abstaining = members_with(Code.REFUSED, answers)

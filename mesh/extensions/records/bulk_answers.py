@@ -1,4 +1,4 @@
-"""A keeper's side of ``bulk``: finds the copies that marks name, and makes the usual request for each."""
+"""A keeper's side of ``bulk``: finds the copies that fingerprints name, and makes the usual request for each."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from mesh.base.errors import StorageFault
 from mesh.extensions.records.departure import Departure
-from mesh.extensions.records.marks import Mark, content_sum, digest, unpack
+from mesh.extensions.records.fingerprints import Fingerprint, content_sum, digest, unpack
 from mesh.extensions.records.store import RecordStore
 from mesh.extensions.records.wire import (
     DIFFERENT,
@@ -39,35 +39,35 @@ class BulkAnswers:
         self._store = store
         self._departure = departure
 
-    def _row(self, mark: Mark) -> Row | None:
+    def _row(self, fingerprint: Fingerprint) -> Row | None:
         """Return the copy here, unless it is missing or seen to have other entries."""
-        row = self._store.open.get(self._store.keys_by_sum.get(mark.key_sum, ""))
-        return row if row is not None and content_sum(row.header) == mark.content_sum else None
+        row = self._store.open.get(self._store.keys_by_sum.get(fingerprint.key_sum, ""))
+        return row if row is not None and content_sum(row.header) == fingerprint.content_sum else None
 
-    async def survey(self, marks: bytes) -> Answer:
+    async def survey(self, fingerprints: bytes) -> Answer:
         tails: dict[Tail, int] = {}
         results = []
-        for mark in unpack(marks):
-            row = self._row(mark)
+        for fingerprint in unpack(fingerprints):
+            row = self._row(fingerprint)
             if row is None or len(tails) == TAILS_MAX:
                 results.append(DIFFERENT)
                 continue
-            tail = await self._tail(row, mark)
+            tail = await self._tail(row, fingerprint)
             results.append(OUT_OF_STEP if tail is None else tails.setdefault(tail, len(tails)))
         return Answer(Code.DONE, results=tuple(results), tails=tuple(tails))
 
-    async def _tail(self, row: Row, mark: Mark) -> Tail | None:
-        """Return what this copy has beyond the marked one, if that is no more than changes of keepers."""
+    async def _tail(self, row: Row, fingerprint: Fingerprint) -> Tail | None:
+        """Return what this copy has beyond the fingerprinted one, if that is no more than changes of keepers."""
         header = row.header
         promised = header.promised if header.is_contested else 0
         uncommitted = header.seq - header.committed
-        if digest(header, header.seq, header.term) == mark.digest:
+        if digest(header, header.seq, header.term) == fingerprint.digest:
             return Tail((), promised, uncommitted)
         lines: tuple[Line, ...] = ()
         with suppress(StorageFault):
             for seq in range(header.seq, 0, -1):
                 line = await self._store.line(row, seq)
-                if lines and digest(header, seq, line.term) == mark.digest:
+                if lines and digest(header, seq, line.term) == fingerprint.digest:
                     return Tail(lines, promised, uncommitted)
                 if line.kind not in (Kind.CONFIG, Kind.EMPTY) or len(lines) == TAIL_LINES_MAX:
                     break
@@ -81,11 +81,11 @@ class BulkAnswers:
         if many.phase is Phase.CLAIM and self._departure.abstains(many.config):
             return Answer(Code.REFUSED)
         results: list[int] = []
-        for mark in unpack(many.marks):
-            row = self._row(mark)
+        for fingerprint in unpack(many.marks):
+            row = self._row(fingerprint)
             if row is None:
                 results.append(DIFFERENT)
-            elif digest(row.header, row.header.seq, row.header.term) != mark.digest:
+            elif digest(row.header, row.header.seq, row.header.term) != fingerprint.digest:
                 results.append(OUT_OF_STEP)
                 check(row.header.key)
             else:

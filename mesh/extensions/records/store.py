@@ -19,8 +19,8 @@ from typing import Any, Protocol
 
 from mesh.base.errors import StorageFault
 from mesh.extensions.records.bystander import SUCCESSORS_KEY
+from mesh.extensions.records.fingerprints import key_sum
 from mesh.extensions.records.index import SealedIndex, entry_of, key_of
-from mesh.extensions.records.marks import key_sum
 from mesh.extensions.records.removals import Removals
 from mesh.extensions.records.restored import RestoredRows
 from mesh.extensions.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
@@ -68,7 +68,7 @@ class RecordStore:
         self.buffer = WriteBuffer(store, self._begin_write, self._on_lost)
         self.open: dict[str, Row] = {}
         self._open_ids: dict[str, tuple[str, ...]] = {}  # by id: the keys in ``open``
-        self.keys_by_sum: dict[int, str] = {}  # of ``open``; see ``marks``
+        self.keys_by_sum: dict[int, str] = {}  # of ``open``; see ``fingerprints``
         self.unreadable: set[str] = set()  # keys whose header the disk has damaged
         self.successors: list[bytes] = []
         self._recent: dict[str, Row] = {}

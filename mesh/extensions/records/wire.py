@@ -26,7 +26,7 @@ Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
 
 Member: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Members: TypeAlias = Annotated[tuple[Member, ...], Meta(max_length=8)]
-Marks: TypeAlias = Annotated[bytes, Meta(max_length=16 << 10)]  # see ``marks``
+Fingerprints: TypeAlias = Annotated[bytes, Meta(max_length=16 << 10)]  # see ``fingerprints``
 Head: TypeAlias = Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)]
 
 
@@ -269,9 +269,9 @@ class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
 
 
 class Survey(Struct, array_like=True, frozen=True, tag=15, gc=False):
-    """Return how your copies differ from the marked ones. A result is a position in ``Answer.tails``, or negative."""
+    """Return how your copies differ from the fingerprinted ones. A result is a position in ``Answer.tails``, or negative."""
 
-    marks: Marks
+    marks: Fingerprints
 
 
 class Tail(Struct, array_like=True, frozen=True, gc=False):
@@ -292,12 +292,12 @@ class Phase(IntEnum):
 
 
 class Many(Struct, array_like=True, frozen=True, tag=16, gc=False):
-    """One step of a change of keepers, for each copy that equals a marked one. A result is a ``Code``, or negative."""
+    """One step of a change of keepers, for each copy that equals a fingerprinted one. A result is a ``Code``, or negative."""
 
     phase: Phase
     config: Config  # of the records after this step
     ballot: Number = 0
-    marks: Marks = b""
+    marks: Fingerprints = b""
 
     @property
     def line(self) -> Line:
@@ -311,7 +311,7 @@ class Resume(Struct, array_like=True, frozen=True, tag=17, gc=False):
     key: Key
 
 
-# The results for a copy that does not match its mark.
+# The results for a copy that does not match its fingerprint.
 DIFFERENT = -1  # it is missing, or has other entries
 OUT_OF_STEP = -2  # it seems to differ only in changes of keepers
 
@@ -384,7 +384,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     has_old: bool = False  # for ``Find``: whether this node stores records of format 2
     successors: Members | None = None  # for ``Find``: see ``Keeper.successors``
     lacking: tuple[Number, ...] = ()  # for ``Lacks``: positions in its names
-    results: tuple[int, ...] = ()  # for ``Survey`` and ``Many``: one for each mark
+    results: tuple[int, ...] = ()  # for ``Survey`` and ``Many``: one for each fingerprint
     tails: tuple[Tail, ...] = ()
     shares_all: bool | None = None  # for ``FIND_NOTHING``: this node and the asker are the keepers of all its records
     survives: Member | None = None  # for ``FIND_NOTHING``: the member without which it decides; see ``survivor``

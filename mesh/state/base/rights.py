@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from crdt.core.causal import Op
 from crdt.core.value import pack
-from crdt.engine.retirement import Mark
+from crdt.engine.retirement import Barrier
 from crdt.types.add_wins_set import Put
 from crdt.types.flag import Turn
 from crdt.types.map import Delete
@@ -54,7 +54,7 @@ _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
 
 def is_own_entry(title: str, op: Op, key: NodeId) -> bool:
     """Whether ``op`` may be in a log of own entries."""
-    return title in _IS_OWN and (_IS_OWN[title](op, key) or (type(op) is Mark and not op.asks))
+    return title in _IS_OWN and (_IS_OWN[title](op, key) or (type(op) is Barrier and not op.asks))
 
 
 class WriteRights:

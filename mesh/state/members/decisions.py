@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 
 from crdt import Document
 from mesh.base.errors import MeshError, SpaceReadOnly
-from mesh.protocol.generations import GENERATION_MAX, MARK_BYTES_MAX, Generations
+from mesh.protocol.generations import GENERATION_MAX, SUFFIX_BYTES_MAX, Generations
 from mesh.state.disk.volume import VolumeFull
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
@@ -124,7 +124,7 @@ class Decisions:
         if self._limit(name) < GENERATION_MAX:
             raise ValueError(f"space {name!r} is private, and cannot be dropped: delete its keys instead")
         generation = self.generations[name] + 1
-        if generation > GENERATION_MAX or len(name.encode()) > STREAM_BYTES_MAX - MARK_BYTES_MAX:
+        if generation > GENERATION_MAX or len(name.encode()) > STREAM_BYTES_MAX - SUFFIX_BYTES_MAX:
             raise ValueError(f"space {name!r} cannot be dropped: its name must be at most 121 bytes")
         try:
             await self._write_drop(name, generation)

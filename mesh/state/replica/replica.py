@@ -51,7 +51,7 @@ from mesh.state.replica.repair import bridge, losses
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writing.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, KeyRange, Put, Storage, StorageFault, Thread
-from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
+from mesh.transport.frame import SignedFrame, is_prefixed, parse, span_of
 from mesh.transport.identity import LOG_BYTES, SIGNATURE_BYTES, NodeId, Origin
 from mesh.trust.policy import SHUT_OUT, space_need
 from mesh.trust.privacy import of_space
@@ -735,7 +735,7 @@ class Replica:
         """
         upto = self.servable(log)
         for raw in log.frames_after(self.services.storage, after, upto):
-            if is_marked(raw):
+            if is_prefixed(raw):
                 self.perform(bridge.on_former_secret(self.state))
                 return
             after = span_of(raw)[1]

@@ -16,7 +16,7 @@ from mesh.state.replica.logs import secret_change
 from mesh.state.replica.logs.secret_change import KEY, META, MeshRecord, belong
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport import identity
-from mesh.transport.frame import NO_LONGER_KNOWN, is_signed_frame, marked, parse, parse_stub
+from mesh.transport.frame import NO_LONGER_KNOWN, is_signed_frame, parse, parse_stub, prefixed
 from mesh.transport.identity import Identity, Mesh
 from tests import inside
 from tests.mesh.state import bench
@@ -165,7 +165,7 @@ def test_nothing_that_was_signed_under_the_former_id_is_taken_from_a_link() -> N
     table.env.run_for(0.1)
     assert a.space().value == {"n": 1}
     assert a.faults == [(liar.id, "a frame must be signed by its origin")]
-    assert not is_signed_frame(marked(later, MESH.id))  # so it is not read as one
+    assert not is_signed_frame(prefixed(later, MESH.id))  # so it is not read as one
 
 
 def test_no_member_vouches_for_more_than_the_owner_signed() -> None:
@@ -176,7 +176,7 @@ def test_no_member_vouches_for_more_than_the_owner_signed() -> None:
     table.env.run_for(0.1)
     (raw,) = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) or []
     state = inside.replicas(a.spaces)["main"].doc.snapshot()
-    stub = parse_stub(marked(parse(raw).stub(), NO_LONGER_KNOWN))
+    stub = parse_stub(prefixed(parse(raw).stub(), NO_LONGER_KNOWN))
     sealed = Snapshot("main", {stub.origin: stub}, state).seal(b.identity, SECOND)
     with pytest.raises(Exception, match="signed by their origins"):
         Snapshot.check(b.id, "main", sealed, SECOND, table.env.suite)

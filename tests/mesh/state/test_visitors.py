@@ -19,7 +19,7 @@ from mesh.state.base.visitors import visitor_origin
 from mesh.state.replica.model import snapshot as snapshots
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.errors import PeerFault
-from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, marked, parse_stub
+from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub, prefixed
 from mesh.transport.identity import Identity, NodeId, Origin
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
@@ -336,7 +336,7 @@ def test_a_member_that_is_flagged_as_older_delays_no_pruning_and_loses_nothing(w
 
 def unsigned_stub(origin: Origin, last: int) -> SignedFrame:
     header = struct.pack(">BB8s40sQHIQ16sB", 1, 1, MESH.tag, origin, last, 1, 1, 0, bytes(16), len(b"main"))
-    return parse_stub(marked(header + b"main" + bytes(32 + 64), NO_LONGER_KNOWN))
+    return parse_stub(prefixed(header + b"main" + bytes(32 + 64), NO_LONGER_KNOWN))
 
 
 def test_an_unsigned_stub_in_a_stored_snapshot_stands_for_a_pruned_log(world: World) -> None:

@@ -14,7 +14,7 @@ import contextlib
 from collections.abc import Callable, Collection, Sequence
 
 from crdt import LogClosed
-from crdt.engine.retirement import Mark
+from crdt.engine.retirement import Barrier
 from mesh.base.errors import AccessDenied, BacklogFull, Closed, SpaceReadOnly
 from mesh.protocol.effects import Held
 from mesh.protocol.facts import WritesRefused
@@ -126,7 +126,7 @@ def tend_as_reader(state: SpaceState) -> Actions:
     logs = [state.log(Origin.parse(actor)) for actor in state.doc.overtaken]
     if logs and state.own.head.seq:
         with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):
-            state.doc.write(Mark("", False))
+            state.doc.write(Barrier("", False))
     elif logs:
         with contextlib.suppress(StorageFault):  # the next round tries again
             for log in logs:

@@ -1,12 +1,12 @@
 """Keeps the state of a data directory when its mesh gets another secret.
 
 Every signature covers the id of the mesh, which is derived from its name and its secret. So after a change of the
-secret, peers no longer accept the frames on this disk. Each of them gets a *mark* with the id under which it was signed
+secret, peers no longer accept the frames on this disk. Each of them gets a prefix with the id under which it was signed
 (``transport.frame``), and is never sent again. A peer that lacks it receives a snapshot, which this node signs under
 the new id (``bridge.py``). The logs keep their names, hash chains and rights. So members with the same frames still
 agree, whether or not they were online when the secret changed.
 
-The stubs in snapshots and in proofs of forks are sent with their marks, so a node can verify them without the former
+The stubs in snapshots and in proofs of forks are sent with their prefixes, so a node can verify them without the former
 secret. Data of format 1 does not record the id. Its stubs are accepted on trust in the sender of the snapshot, and its
 proofs are valid only for this node.
 """
@@ -24,7 +24,7 @@ from mesh.state.disk import pieces
 from mesh.state.replica.model.fork_proof import pack, unpack
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import KeyRange, Put, Storage
-from mesh.transport.frame import MARK_BYTES, NO_LONGER_KNOWN, SignedFrame, marked, parse, parse_stub
+from mesh.transport.frame import NO_LONGER_KNOWN, PREFIX_BYTES, SignedFrame, parse, parse_stub, prefixed
 from mesh.transport.identity import MESH_ID_BYTES, Identity, Mesh
 from mesh.transport.mesh_keys import admission
 from mesh.transport.spool import Bytes
@@ -32,13 +32,13 @@ from mesh.transport.spool import Bytes
 META = "node"  # the table in which a node stores facts about itself
 KEY = b"mesh"  # in ``META``: a ``MeshRecord``
 NODE_NAME = b"name"  # in ``META``: the name at its latest start, for backups
-COMMIT_BYTES = 8 << 20  # of frames that are marked in one commit, which bounds the memory for it
+COMMIT_BYTES = 8 << 20  # of frames that are prefixed in one commit, which bounds the memory for it
 
 
 class MeshRecord(NamedTuple):
     """Names the mesh to which a data directory belongs."""
 
-    # The ids under which the unmarked frames may be signed. There are several while the marking is unfinished.
+    # The ids under which the unprefixed frames may be signed. There are several while the prefixing is unfinished.
     # Data of format 1 has ``NO_LONGER_KNOWN``.
     ids: tuple[bytes, ...]
     name: str
@@ -107,7 +107,7 @@ def _bases(storage: Storage) -> Iterator[tuple[bytes, Bytes]]:
 
 
 class _SecretChange:
-    """Converts a disk whose unmarked frames are signed under one of ``ids`` to the id of ``mesh``."""
+    """Converts a disk whose unprefixed frames are signed under one of ``ids`` to the id of ``mesh``."""
 
     def __init__(
         self, storage: Storage, identity: Identity, mesh: Mesh, entropy: Callable[[int], bytes], ids: tuple[bytes, ...]
@@ -119,12 +119,12 @@ class _SecretChange:
         self._ids = ids
 
     def run(self, now: MeshRecord) -> None:
-        """Mark all that was signed under another id, and store ``now`` in the last commit."""
+        """Prefix all that was signed under another id, and store ``now`` in the last commit."""
         under_way = MeshRecord(tuple(dict.fromkeys((*self._ids, self._mesh.id))), self._mesh.name)
         puts: list[Put] = []
         size = 0
         for key, raw in self._storage.scan(records.FRAMES, b""):
-            kept = self._marked(parse(raw), raw)
+            kept = self._prefixed(parse(raw), raw)
             if kept != raw:
                 puts.append((records.FRAMES, key, kept))
                 size += len(kept)
@@ -138,15 +138,15 @@ class _SecretChange:
             deletes += pieces.named(records.BASE, key, self._storage.get(records.BASE, key) or b"")
             puts += [*parts, head]
         for key, raw in self._storage.scan(records.FORKS, b""):
-            puts.append((records.FORKS, key, self._mark_proof(unpack(raw))))
+            puts.append((records.FORKS, key, self._prefix_proof(unpack(raw))))
         self._storage.commit([*puts, (META, KEY, now.pack())], deletes)
 
-    def _marked(self, frame: SignedFrame, raw: bytes) -> bytes:
-        """Return ``raw``, which is ``frame`` or its stub, with a mark unless it is signed under the present id."""
-        # A mark may have to be removed: a former id returns when a mistyped secret is corrected.
-        plain = raw[MARK_BYTES:] if frame.former else raw
+    def _prefixed(self, frame: SignedFrame, raw: bytes) -> bytes:
+        """Return ``raw``, which is ``frame`` or its stub, with a prefix unless it is signed under the present id."""
+        # A prefix may have to be removed: a former id returns when a mistyped secret is corrected.
+        plain = raw[PREFIX_BYTES:] if frame.former else raw
         signed_under = self._signed_under(frame)
-        return plain if signed_under == self._mesh.id else marked(plain, signed_under)
+        return plain if signed_under == self._mesh.id else prefixed(plain, signed_under)
 
     def _signed_under(self, frame: SignedFrame) -> bytes:
         ids = (frame.former,) if frame.former else self._ids
@@ -159,8 +159,8 @@ class _SecretChange:
         return NO_LONGER_KNOWN
 
     def _sign_again(self, base: Snapshot) -> Bytes:
-        stubs = {origin: parse_stub(self._marked(stub, stub.stub())) for origin, stub in base.stubs.items()}
+        stubs = {origin: parse_stub(self._prefixed(stub, stub.stub())) for origin, stub in base.stubs.items()}
         return replace(base, stubs=stubs).seal(self._identity, self._mesh)
 
-    def _mark_proof(self, proof: Evidence) -> bytes:
-        return pack(Evidence(*(self._marked(parse_stub(stub), stub) for stub in (proof.one, proof.other))))
+    def _prefix_proof(self, proof: Evidence) -> bytes:
+        return pack(Evidence(*(self._prefixed(parse_stub(stub), stub) for stub in (proof.one, proof.other))))

@@ -1,4 +1,4 @@
-"""A *mark* names one copy of a record and its log in a few bytes, so that a request can be about many records.
+"""A fingerprint names one copy of a record and its log in a few bytes, so that a request can be about many records.
 
 It has a checksum of the key, one of the content, and a digest of the whole. Only the digest decides whether two copies
 are equal. If checksums collide, a record is merely treated alone.
@@ -18,7 +18,7 @@ DIGEST_BYTES = 7  # it is compared with the digests of one record only
 _layout = struct.Struct(f">IB{DIGEST_BYTES}s")
 
 
-class Mark(NamedTuple):
+class Fingerprint(NamedTuple):
     """One copy, as another keeper has described it."""
 
     key_sum: int
@@ -41,14 +41,14 @@ def digest(header: Header, seq: int, term: Term) -> bytes:
 
 
 def pack(headers: Iterable[Header]) -> bytes:
-    """Return the marks of these copies."""
+    """Return the fingerprints of these copies."""
     return b"".join(
         _layout.pack(key_sum(header.key), content_sum(header), digest(header, header.seq, header.term))
         for header in headers
     )
 
 
-def unpack(marks: bytes) -> Iterator[Mark]:
-    """Undo ``pack``. An incomplete mark at the end is ignored."""
-    whole = len(marks) - len(marks) % _layout.size
-    return map(Mark._make, _layout.iter_unpack(marks[:whole]))
+def unpack(fingerprints: bytes) -> Iterator[Fingerprint]:
+    """Undo ``pack``. An incomplete fingerprint at the end is ignored."""
+    whole = len(fingerprints) - len(fingerprints) % _layout.size
+    return map(Fingerprint._make, _layout.iter_unpack(fingerprints[:whole]))
