@@ -6,7 +6,7 @@ node crashes in the few milliseconds before that commit, the message is delivere
 
 A sender draws a random *life* at each start, and numbers its messages within it
 (``message.py``). Messages are handled in order, so the last number of each life is enough to recognise duplicates.
-A *run* is one pass of the sender through its unacknowledged messages. A refusal starts a new one (``outbox.py``).
+A round is one pass of the sender through its unacknowledged messages. A refusal starts a new one (``outbox.py``).
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class _Sender:
         "queue",
         "refusal",
         "refused",
-        "run",
+        "round",
         "saved",
         "taken",
         "turn",
@@ -78,8 +78,10 @@ class _Sender:
         self.handled: dict[bytes, int] = {}  # its handler has succeeded
         self.saved: dict[bytes, int] = {}  # that is recorded on disk
         self.current: Post | None = None  # being handled; if this is reset meanwhile, the handler's result is ignored
-        self.run = -1  # the run of the last message on the present link, or -1
-        self.refused = -1  # the run in which a message was refused; its further messages are ignored, to keep the order
+        self.round = -1  # the round of the last message on the present link, or -1
+        self.refused = (
+            -1
+        )  # the round in which a message was refused; its further messages are ignored, to keep the order
         self.refusal: Receipt | None = None  # waits to be sent
         self.unacknowledged: dict[bytes, int] = {}  # the numbers for the next receipts, by life
         self.is_ack_scheduled = False
@@ -150,9 +152,9 @@ class Inbox:
                 sender.turn = turn  # so that the next write replaces the older row
 
     def linked(self, peer: NodeId) -> None:
-        """Forget the runs of ``peer``, which has a new link. After a restart it uses the same run numbers again."""
+        """Forget the rounds of ``peer``, which has a new link. After a restart it uses the same round numbers again."""
         if sender := self._senders.get(peer):
-            sender.run = -1
+            sender.round = -1
             sender.refused = -1
             sender.refusal = None
 
@@ -160,7 +162,7 @@ class Inbox:
         sender = self._senders.get(peer) or self._new_sender(peer)
         if self._is_closed or post.run == sender.refused:
             return  # the sender repeats it
-        sender.run = post.run
+        sender.round = post.run
         if post.number <= sender.saved.get(post.life, 0):
             self._queue_receipt(peer, sender, post.life)  # the first receipt may have been lost
         elif post.number <= sender.taken.get(post.life, 0):
@@ -233,17 +235,17 @@ class Inbox:
             self._refuse(peer, sender, post, error, fault.words)
 
     def _refuse(self, peer: NodeId, sender: _Sender, post: Post, error: str, words: str) -> None:
-        """Refuse ``post``, and drop the queue to keep the order. The sender repeats them all in its next run."""
+        """Refuse ``post``, and drop the queue to keep the order. The sender repeats them all in its next round."""
         self._held.take(peer, -sum(map(size_of, sender.queue)))
         sender.queue.clear()
         sender.taken = dict(sender.handled)
-        # Refuse the latest run, and not that of ``post``: a new one may have begun while the handler ran.
-        sender.refused = sender.run
-        if sender.run < 0:
+        # Refuse the latest round, and not that of ``post``: a new one may have begun while the handler ran.
+        sender.refused = sender.round
+        if sender.round < 0:
             return  # the link is new, so the sender starts from its first message anyway
         known = sender.refusal
         if known is None or known.life != post.life or known.number >= post.number:
-            sender.refusal = Receipt(post.life, post.number, sender.run, error, words[:WORDS_MAX])
+            sender.refusal = Receipt(post.life, post.number, sender.round, error, words[:WORDS_MAX])
         self._acknowledge_soon(peer, sender)
 
     def _commit_handled(self, peer: NodeId, sender: _Sender, post: Post) -> None:

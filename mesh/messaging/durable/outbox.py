@@ -4,7 +4,7 @@ A *life* is the random id of one start of its sender (``message.py``).
 
 The messages to one receiver are handled strictly in order, so a message whose handler fails blocks the later ones until
 it succeeds or becomes a dead letter. The protocol is go-back-N: a window of messages is in flight, and receipts are
-cumulative. After a refusal or a lost link, a new *run* starts from the first unacknowledged message.
+cumulative. After a refusal or a lost link, a new round starts from the first unacknowledged message.
 
 The pause after a refusal has full jitter (Brooker 2015, "Exponential backoff and jitter").
 """
@@ -72,14 +72,14 @@ class GoneReason(Protocol):
 class Mailbox:
     """The unacknowledged messages to one receiver."""
 
-    __slots__ = ("bytes_sent", "delete_below", "messages", "not_before", "refusals", "run", "runs", "sent", "timer")
+    __slots__ = ("bytes_sent", "delete_below", "messages", "not_before", "refusals", "round", "rounds", "sent", "timer")
 
-    def __init__(self, runs: Iterator[int]) -> None:
+    def __init__(self, rounds: Iterator[int]) -> None:
         self.messages: deque[DurableMessage] = deque()  # the oldest first
-        # All mailboxes share this counter. A new mailbox thus never repeats a run that the receiver has refused.
-        self.runs = runs
-        self.run = next(runs)
-        self.sent = 0  # how many of the messages are in flight in this run
+        # All mailboxes share this counter. A new mailbox thus never repeats a round that the receiver has refused.
+        self.rounds = rounds
+        self.round = next(rounds)
+        self.sent = 0  # how many of the messages are in flight in this round
         self.bytes_sent = 0
         self.refusals = 0  # consecutive ones, for the back-off
         self.not_before = 0  # when the back-off ends
@@ -87,10 +87,10 @@ class Mailbox:
         self.delete_below = 0  # the messages below this position wait to be deleted from disk
 
     def restart(self) -> None:
-        """Start a new run from the first message."""
+        """Start a new round from the first message."""
         self.sent = 0
         self.bytes_sent = 0
-        self.run = next(self.runs)
+        self.round = next(self.rounds)
 
 
 class Outbox:
@@ -120,7 +120,7 @@ class Outbox:
         # One receiver may hold half of the total, which makes ``outbox_bytes_max`` its limit.
         self._shares = Shares(2 * config.outbox_bytes_max, config.outbox_bytes_max // 64)
         self._boxes: dict[NodeId, Mailbox] = {}
-        self._runs = count()
+        self._rounds = count()
         self._linked: dict[NodeId, None] = {}
         self._delete_timer: Timer | None = None
         self._sweep_timer: Timer | None = None
@@ -151,7 +151,7 @@ class Outbox:
         to = NodeId(message.to)
         box = self._boxes.get(to)
         if box is None:
-            box = self._boxes[to] = Mailbox(self._runs)
+            box = self._boxes[to] = Mailbox(self._rounds)
         box.messages.append(message)
         self._position = max(self._position, message.position)
         if message.expires and self._sweep_timer is None and not self._is_closed:
@@ -327,7 +327,7 @@ class Outbox:
     # -- the link's side ---------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """Start a new run at once, because there is a new link to ``peer``."""
+        """Start a new round at once, because there is a new link to ``peer``."""
         self._linked[peer] = None
         if box := self._boxes.get(peer):
             box.not_before = 0
@@ -339,7 +339,7 @@ class Outbox:
         return [peer for peer, box in self._boxes.items() if box.sent]
 
     def lost(self, peer: NodeId) -> None:
-        """Start a new run, because the link to ``peer`` has closed and the messages in flight may be lost."""
+        """Start a new round, because the link to ``peer`` has closed and the messages in flight may be lost."""
         self._linked.pop(peer, None)
         if box := self._boxes.get(peer):
             box.restart()
@@ -363,8 +363,8 @@ class Outbox:
                 self._remove_first(box)
                 self.handled += 1
         elif box.messages and box.sent:
-            if receipt.run != box.run:
-                return  # it refuses an earlier run
+            if receipt.run != box.round:
+                return  # it refuses an earlier round
             self._refused(peer, box, box.messages[0], receipt)
         self._drop_if_empty(peer, box)
         self._pump(peer)
@@ -401,7 +401,7 @@ class Outbox:
             return
         while box.sent < min(len(box.messages), WINDOW_MESSAGES) and box.bytes_sent < WINDOW_BYTES:
             message = box.messages[box.sent]
-            if not self._out.try_send(peer, Post(message.life, message.number, box.run, message.body, message.about)):
+            if not self._out.try_send(peer, Post(message.life, message.number, box.round, message.body, message.about)):
                 return  # ``writable`` or ``linked`` calls this again
             box.sent += 1
             box.bytes_sent += len(message.body)
@@ -416,7 +416,7 @@ class Outbox:
                 soon.add_done_callback(lambda _: self._pump(peer))
                 return
             message = box.messages[0]
-            if self._out.try_send(peer, Post(message.life, message.number, box.run, message.body, message.about)):
+            if self._out.try_send(peer, Post(message.life, message.number, box.round, message.body, message.about)):
                 box.sent = 1
                 box.bytes_sent = len(message.body)
         if self._resend_timer is None:
@@ -426,7 +426,7 @@ class Outbox:
         self._resend_timer = self._env.call_at(self._env.mono() + int(RESEND_S * SECOND), UpkeepCall(self._resend))
 
     def _resend(self) -> None:
-        """Start a new run for each receiver without a link."""
+        """Start a new round for each receiver without a link."""
         self._resend_timer = None
         for peer, box in list(self._boxes.items()):
             if peer not in self._linked:

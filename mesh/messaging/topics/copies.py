@@ -14,7 +14,7 @@ from functools import cached_property
 from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
 from mesh.messaging.topics.direct_sender import BATCH_BYTES, OFFER_NS, Reach
 from mesh.messaging.topics.pattern import Pattern
-from mesh.messaging.topics.runs import topics_in
+from mesh.messaging.topics.segments import topics_in
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.transport.base import Env, Lane, Timer
 from mesh.transport.frame import SignedFrame, parse

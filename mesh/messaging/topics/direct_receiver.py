@@ -17,7 +17,7 @@ from functools import partial
 from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
 from mesh.messaging.topics.direct_sender import OFFER_NS, Reach
 from mesh.messaging.topics.readers import TopicReaders
-from mesh.messaging.topics.runs import DIRECT, first_item, topics_in
+from mesh.messaging.topics.segments import DIRECT, first_item, topics_in
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs
 from mesh.messaging.topics.window import Window

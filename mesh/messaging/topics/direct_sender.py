@@ -12,7 +12,7 @@ publisher (``copies.py``).
 If the mesh is small, or the subscribers are many, or one of them is silent or has recently gone offline, a frame goes
 to all members over the overlay instead. A subscriber can then fetch it from its own neighbours.
 
-A *run* is a series of consecutive direct frames, and is *open* until a frame goes to the overlay (``runs.py``). A
+A segment is a series of consecutive direct frames, and is *open* until a frame goes to the overlay (``segments.py``). A
 *follower* is a subscriber for which this node has recently had a message. All topics share one log, so a follower gets
 every direct frame, whatever its topic.
 """
@@ -27,7 +27,7 @@ from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
 from mesh.messaging.routing.tunnel import Tunnel
 from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Outlet
-from mesh.messaging.topics.runs import DIRECT, PAUSE_NS, SUMMARISES, DirectRuns, topics_of, with_summary
+from mesh.messaging.topics.segments import DIRECT, PAUSE_NS, SUMMARISES, DirectSegments, topics_of, with_summary
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.topiclog import TopicLogs
 from mesh.messaging.topics.window import Window
@@ -96,7 +96,7 @@ class DirectSender:
         self._table = reach.table
         self._tunnel = reach.tunnel
         self._neighbours = neighbours
-        self._runs = DirectRuns()
+        self._segments = DirectSegments()
         self._followers: dict[NodeId, _Follower] = {}
         self._away: dict[NodeId, None] = {}  # passed over, since they were not expected back
         self._last = 0  # the sequence of the last direct message
@@ -108,11 +108,11 @@ class DirectSender:
 
     @property
     def is_idle(self) -> bool:
-        return not self._runs.is_open
+        return not self._segments.is_open
 
     def outlets(self) -> list[Outlet]:
         """Return the subscribers that set the pace. The list is empty while frames go to the overlay."""
-        followers = self._followers.values() if self._runs.is_open else ()
+        followers = self._followers.values() if self._segments.is_open else ()
         return [
             follower
             for follower in followers
@@ -120,17 +120,17 @@ class DirectSender:
         ]
 
     def members_changed(self) -> None:
-        """Offer the open run to the subscribers that have returned although they were not expected to."""
+        """Offer the open segment to the subscribers that have returned although they were not expected to."""
         self._has_unlisted = None
         back = [*filter(self._table.is_present, self._away)]
         for node in back:
             del self._away[node]
-        if back and self._runs.is_open:
+        if back and self._segments.is_open:
             self._catch_up(back)
 
     def renew(self) -> None:
-        """Forget the runs and followers, because the publisher has begun a new log."""
-        self._runs = DirectRuns()
+        """Forget the segments and followers, because the publisher has begun a new log."""
+        self._segments = DirectSegments()
         self._followers = {}
         self._last = 0
 
@@ -139,20 +139,20 @@ class DirectSender:
     def route(self, items: list[bytes], first: int) -> int:
         """Decide whether the next frame is direct, and return the flags for its ``hlc``.
 
-        ``first`` is the sequence of its first item. If the frame ends a run, that item is replaced by one with the
-        summary of the run. A frame with a broadcast, whose topic is empty, is never direct.
+        ``first`` is the sequence of its first item. If the frame ends a segment, that item is replaced by one with the
+        summary of the segment. A frame with a broadcast, whose topic is empty, is never direct.
         """
         if self._may_go_direct() and "" not in (topics := topics_of(items)):
             nodes = dict.fromkeys(node for topic in topics for node in self._subscribers.of(topic))
             if self._are_few_and_responsive(nodes):
                 self._last = first + len(items) - 1
                 self._last_at = self._env.mono()
-                self._runs.add(topics, first - 1, self._last, self._last_at)
+                self._segments.add(topics, first - 1, self._last, self._last_at)
                 self._follow(nodes, first - 1)
                 return DIRECT
-        if not self._runs.is_open:
+        if not self._segments.is_open:
             return 0
-        items[0] = with_summary(items[0], self._runs.close())
+        items[0] = with_summary(items[0], self._segments.close())
         return SUMMARISES
 
     def _may_go_direct(self) -> bool:
@@ -205,17 +205,17 @@ class DirectSender:
             del self._away[next(iter(self._away))]
 
     def _catch_up(self, nodes: list[NodeId]) -> None:
-        """Offer the open run to ``nodes``."""
+        """Offer the open segment to ``nodes``."""
         self._follow(nodes, self._logs.own.shared.seq)
         for node in filter(self._followers.__contains__, nodes):
             self._offer(self._followers[node])
 
     def _on_directory(self, text: str) -> None:
-        """Offer the open run to new subscribers of the pattern ``text``. They may predate some of its messages."""
-        listed = self._reach.directory.readers.get(text, ()) if self._runs.is_open else ()
+        """Offer the open segment to new subscribers of the pattern ``text``. They may predate some of its messages."""
+        listed = self._reach.directory.readers.get(text, ()) if self._segments.is_open else ()
         if new := [node for node in listed if node not in self._followers and node != self._table.me]:
             with suppress(ValueError):  # any member can write anything there
-                if any(map(Pattern(text).matches, self._runs.topics())):
+                if any(map(Pattern(text).matches, self._segments.topics())):
                     self._catch_up(new)
 
     # -- sending -----------------------------------------------------------------------------------------------------
@@ -270,7 +270,7 @@ class DirectSender:
         """Send the next batch of frames, and report which earlier messages to skip and which have left the window."""
         own = self._logs.own
         # Skip nothing beyond the offer. A later message may match a subscription that this fetch does not list yet.
-        skip = max(fetch.after, min(fetch.offered, self._runs.skip(fetch.after, wants)))
+        skip = max(fetch.after, min(fetch.offered, self._segments.skip(fetch.after, wants)))
         lost, frames, _ = self._window.after(own.slot, skip, BATCH_BYTES)
         if not frames:
             lost = own.head.seq

@@ -1,12 +1,12 @@
 """Topics and broadcasts: receives, relays and delivers published messages.
 
     item       [topic, body] or [topic, body, about]: a text, the encoded body, and the encoded metadata.
-               An empty topic marks a broadcast. Two more fields may follow: the summary of a direct run
-               (``runs.py``), and an encrypted item of a private topic (``envelopes.py``).
+               An empty topic marks a broadcast. Two more fields may follow: the summary of a direct segment
+               (``segments.py``), and an encrypted item of a private topic (``envelopes.py``).
 
 In a large mesh a frame with few subscribers goes to these alone (``direct_sender.py``). Every node relays all other
 frames along one tree for each origin (``mesh.protocol.plumtree``), and delivers what its subscriptions match.
-The flag ``DIRECT`` in ``frame.hlc`` marks the frames that go to subscribers alone (``runs.py``).
+The flag ``DIRECT`` in ``frame.hlc`` marks the frames that go to subscribers alone (``segments.py``).
 
 A node keeps the last few megabytes of frames for neighbours that have missed them. Older messages are lost, and are
 counted in ``dropped``. The sequence numbers of a publisher's log show duplicates, gaps and order, so no ids of messages
@@ -57,7 +57,7 @@ from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
 from mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
-from mesh.messaging.topics.runs import DIRECT, SUMMARISES, RunSummary, first_item
+from mesh.messaging.topics.segments import DIRECT, SUMMARISES, SegmentSummary, first_item
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
 from mesh.messaging.topics.succession import Succession
@@ -408,23 +408,23 @@ class Topics:
         """Append the buffered frames that no longer follow a gap."""
         while log.buffered and self._succession.admits(log):
             if (pending := self._logs.next_buffered(log)) is None:
-                if not self._skip_run(log):
+                if not self._skip_segment(log):
                     break
             elif pending.frame.last > log.head.seq:
                 self._grow(log, pending.frame, pending.peer)
         if 0 < log.more_after <= log.head.seq:
             self._receiver.fetch(log)
 
-    def _run_before(self, log: TopicLog) -> RunSummary | None:
-        """Return the summary of the direct run before the first buffered frame, if there is one."""
+    def _segment_before(self, log: TopicLog) -> SegmentSummary | None:
+        """Return the summary of the direct segment before the first buffered frame, if there is one."""
         frame = log.buffered[min(log.buffered)].frame if log.buffered else None
         return first_item(frame)[1] if frame is not None and frame.hlc & SUMMARISES else None
 
-    def _skip_run(self, log: TopicLog) -> bool:
-        """Skip the direct run before the buffered frames, if no subscription matches it and nothing else is missing."""
-        if (run := self._run_before(log)) is None or run.after > log.head.seq:
+    def _skip_segment(self, log: TopicLog) -> bool:
+        """Skip the direct segment before the buffered frames, if no subscription matches it and nothing else is missing."""
+        if (segment := self._segment_before(log)) is None or segment.after > log.head.seq:
             return False
-        if self._readers.wants(run.topics):
+        if self._readers.wants(segment.topics):
             self._receiver.on_gap(log)
             return False
         log.move(Head(min(log.buffered) - 1, GENESIS), self._env.mono())
@@ -642,14 +642,14 @@ class Topics:
         """Advance ``log`` to ``seq``: deliver its buffered frames, and count the messages between them as missed.
 
         With ``is_shared``, neighbours have reported the loss. The shared head then advances too, and this stops before
-        a direct run that may still be supplied.
+        a direct segment that may still be supplied.
         """
         while log.head.seq < seq:
             upto = min(seq, min(log.buffered, default=seq + 1) - 1)
-            if (run := self._run_before(log)) is not None and run.after > log.head.seq:
-                upto = min(upto, run.after)
-            elif run is not None and is_shared and self._receiver.expects(log):
-                return  # the neighbours never had this run, but its publisher does, or a member with copies
+            if (segment := self._segment_before(log)) is not None and segment.after > log.head.seq:
+                upto = min(upto, segment.after)
+            elif segment is not None and is_shared and self._receiver.expects(log):
+                return  # the neighbours never had this segment, but its publisher does, or a member with copies
             if upto > log.head.seq:
                 if log.head.seq or self._age >= JOINING_NS:  # else it was published before this node joined
                     self._readers.lose(upto - log.head.seq, DropReason.MISSED)

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from mesh.messaging.topics import direct_sender, subscribers
-from mesh.messaging.topics.runs import DIRECT
+from mesh.messaging.topics.segments import DIRECT
 from mesh.messaging.topics.topiclog import TOPICS
 from mesh.protocol.facts import LogForked
 from mesh.transport.frame import GENESIS, KIND_TOPIC, seal

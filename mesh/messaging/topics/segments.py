@@ -1,8 +1,9 @@
-"""Direct runs: the parts of a publisher's log that went to its subscribers only, and not to the overlay.
+"""Direct segments: the parts of a publisher's log that went to its subscribers only, and not to the overlay.
 
-A publisher has one log, so its messages keep their order whichever way they travel. The members that did not get a run
-see it as a gap in that log. So the first frame after a run carries a ``RunSummary``, with which a member that
-subscribes to none of its topics skips it. ``DIRECT`` and ``SUMMARISES`` are flags in the low bits of ``frame.hlc``.
+A publisher has one log, so its messages keep their order whichever way they travel. The members that did not get a
+segment see it as a gap in that log. So the first frame after a segment carries a ``SegmentSummary``, with which a
+member that subscribes to none of its topics skips it. ``DIRECT`` and ``SUMMARISES`` are flags in the low bits of
+``frame.hlc``.
 """
 
 from __future__ import annotations
@@ -20,21 +21,21 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.frame import SignedFrame
 
 DIRECT = 1 << 15  # the frame goes to subscribers only
-SUMMARISES = 1 << 14  # the frame follows a direct run, and has its summary
-# If a run has more topics, its summary lists none, and each member with a subscription has to ask the publisher.
+SUMMARISES = 1 << 14  # the frame follows a direct segment, and has its summary
+# If a segment has more topics, its summary lists none, and each member with a subscription has to ask the publisher.
 SUMMARY_TOPICS_MAX = 64
 # The most recently used topics that a publisher remembers, for subscriptions of which it learns late.
 TOPICS_MAX = 4096
-# The runs that a publisher remembers. A subscriber cannot skip an older one: it gets all its messages, or counts them
-# as lost.
-RUNS_MAX = 1024
+# The segments that a publisher remembers. A subscriber cannot skip an older one: it gets all its messages, or counts
+# them as lost.
+SEGMENTS_MAX = 1024
 MARK_NS = 5 * MILLISECOND  # the precision with which the times of messages are remembered
 MARKS_MAX = 4096  # enough for at least 20 s
 # A subscriber stops getting a publisher's direct frames when none has matched its patterns for this time.
 PAUSE_NS = 10 * SECOND
 
 
-class RunSummary(NamedTuple):
+class SegmentSummary(NamedTuple):
     """The messages between ``after`` and this frame were sent directly, on ``topics``; None: too many to list."""
 
     after: SEQ
@@ -45,7 +46,7 @@ class _RoutedItem(msgspec.Struct, array_like=True, omit_defaults=True, gc=False)
     topic: str
     body: msgspec.Raw
     about: bytes = b""
-    summary: RunSummary | None = None
+    summary: SegmentSummary | None = None
     envelope: bytes = b""
 
 
@@ -66,11 +67,11 @@ def topics_in(frame: SignedFrame) -> list[str]:
         return []
 
 
-def with_summary(item: bytes, summary: RunSummary) -> bytes:
+def with_summary(item: bytes, summary: SegmentSummary) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(_item(item), summary=summary))
 
 
-def first_item(frame: SignedFrame) -> tuple[str, RunSummary | None]:
+def first_item(frame: SignedFrame) -> tuple[str, SegmentSummary | None]:
     """The topic of its first message, and its summary. Neither, if it is not well formed."""
     try:
         item = _items(frame.body)[0]
@@ -92,11 +93,13 @@ class _Use(NamedTuple):
     at_ns: int
 
 
-class DirectRuns:
-    """What a publisher remembers of its direct runs, to say which messages a subscriber can skip."""
+class DirectSegments:
+    """What a publisher remembers of its direct segments, to say which messages a subscriber can skip."""
 
     def __init__(self) -> None:
-        self._runs: deque[tuple[int, int]] = deque(maxlen=RUNS_MAX)  # the sequence before each, and its last one
+        self._segments: deque[tuple[int, int]] = deque(
+            maxlen=SEGMENTS_MAX
+        )  # the sequence before each, and its last one
         self._topics: dict[str, _Use] = {}  # least recently used first
         # Pairs of a time and a sequence. All messages up to that sequence were published before that time.
         self._marks: deque[tuple[int, int]] = deque(maxlen=MARKS_MAX)
@@ -104,7 +107,7 @@ class DirectRuns:
 
     def add(self, topics: Iterable[str], after: int, last: int, now: int) -> None:
         """Record a direct frame with the messages after ``after``, up to ``last``."""
-        self._runs.append((self._runs.pop()[0] if self.is_open else after, last))
+        self._segments.append((self._segments.pop()[0] if self.is_open else after, last))
         self.is_open = True
         is_new = not self._marks or now >= self._marks[-1][0]
         self._marks.append((now + MARK_NS if is_new else self._marks.pop()[0], last))
@@ -118,28 +121,28 @@ class DirectRuns:
                 del self._topics[next(iter(self._topics))]
 
     def topics(self) -> list[str]:
-        """Return the topics of the open run."""
+        """Return the topics of the open segment."""
         found = []
         for topic, use in reversed(self._topics.items()):
-            if not self.is_open or use.last <= self._runs[-1][0]:
+            if not self.is_open or use.last <= self._segments[-1][0]:
                 break
             found.append(topic)
         return found
 
-    def close(self) -> RunSummary:
-        """End the open run, because the next frame goes to all members, and return its summary."""
+    def close(self) -> SegmentSummary:
+        """End the open segment, because the next frame goes to all members, and return its summary."""
         topics = self.topics()
         self.is_open = False
-        after, _ = self._runs[-1]
-        return RunSummary(after, topics if len(topics) <= SUMMARY_TOPICS_MAX else None)
+        after, _ = self._segments[-1]
+        return SegmentSummary(after, topics if len(topics) <= SUMMARY_TOPICS_MAX else None)
 
     def skip(self, after: int, wants: Sequence[tuple[Pattern, int]]) -> int:
         """Return how far a subscriber at ``after`` can skip: over direct messages that it does not want.
 
         ``wants`` has its patterns, each with the time at which it subscribed.
         """
-        # Start with the whole rest of the run, and shorten that to before the first message that may be wanted.
-        upto = next((last for begin, last in reversed(self._runs) if begin <= after < last), after)
+        # Start with the whole rest of the segment, and shorten that to before the first message that may be wanted.
+        upto = next((last for begin, last in reversed(self._segments) if begin <= after < last), after)
         newer = [(topic, use) for topic, use in self._topics.items() if use.last > after] if upto > after else []
         for pattern, since in wants if newer else ():
             # The messages up to this sequence were received already, or are older than the subscription.
