@@ -246,7 +246,7 @@ class Trouble:
         return fault
 
     def firewall(self, nodes: Any) -> Rule:
-        """Put one node or several behind a firewall like ufw's, which drops incoming connections and multicast discovery.
+        """Put nodes behind a firewall like ufw's, which drops incoming connections and multicast discovery.
 
         It admits mDNS and open connections. A name may be that of a node that starts later.
         """

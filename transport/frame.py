@@ -12,8 +12,8 @@ sequence number prove that their node has equivocated.
 The signature covers the hash of the body, and not the body itself. So a *stub*, which has that hash in place of the
 body, can still be verified.
 
-The id of a mesh changes with its secret. Frames and stubs from before such a change are prefixed
-with a zero byte and the 16-byte id under which they were signed. Prefixed frames stay on disk, and are never accepted
+The id of a mesh changes with its secret. Frames and stubs from before such a change are prefixed with a zero byte and
+the 16-byte id under which they were signed. Prefixed frames stay on disk, and are never accepted
 from a link.
 """
 

@@ -16,8 +16,7 @@ depends on the barrier. Once all actors that are not retired have answered, any 
 So the leader may then discard what is in the census and has not changed since.
 
 Two purges of one sequence must not be concurrent, so of two leaders one gives up (``Census.on_applied``). Each needs
-the other's answer, which arrives after the other's barrier. A snapshot may hide such a barrier, so a join ends a census
-too.
+the other's answer, which arrives after the other's barrier. A snapshot may hide it, so a join ends a census too.
 
 Source: causal stability, Baquero, Almeida and Shoker 2014 (arXiv:1710.04469, section 5). Here replicas answer, since
 none keeps the clocks of the others.

@@ -1,9 +1,8 @@
 """Discards the tombstones of a sequence, so that its size depends on its content and not on its history.
 
-A tombstone stays while a concurrent insertion may name it as its parent. A replica that has seen a ``Barrier`` no
-longer chooses tombstones as parents (``Fugue.hook``). Once all replicas have answered that mark, their earlier
-insertions have arrived too (``engine.garbage``). So the tombstones from before the mark will not be named again, and
-can be purged.
+A tombstone stays while a concurrent insertion may name it as its parent. After a ``Barrier``, a replica no longer
+chooses tombstones as parents (``Fugue.hook``). Once all replicas have answered it, their earlier insertions have
+arrived too (``engine.garbage``). So the tombstones from before the barrier will not be named again, and can be purged.
 
 The children of a purged element take its place in the tree, in their order. They then sort by the actor of that element
 (``Fugue.sorts_as``), so that a later sibling lands on the same side of them on all replicas, before or after the purge.

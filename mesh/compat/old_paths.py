@@ -102,6 +102,7 @@ OLD_PATHS |= {
     "mesh.keepers": "mesh.extensions.blobs",
     "mesh.keepers.archive": "mesh.extensions.blobs.shard",
     "mesh.keepers.lazy": "mesh.extensions.blobs.shard",
+    "mesh.keepers.questions": "mesh.extensions.blobs.batcher",
     "mesh.messaging.called": "mesh.messaging.content.received",
     "mesh.messaging.calls.upload": "mesh.messaging.calls.stream_sender",
     "mesh.messaging.cause": "mesh.messaging.content.trace",

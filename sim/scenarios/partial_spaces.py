@@ -104,8 +104,7 @@ class SpaceClients:
 @scenario(nodes=6, seeds=range(200), config=CONFIG)
 def partial_spaces(world: World) -> None:
     """Opened and closed under crashes, stops and partitions, a space loses no flushed write and ends on its keepers
-    alone. That includes the writes of short-lived nodes. It then survives the loss of each keeper, one after
-    another."""
+    alone. That includes the writes of short-lived nodes. It then survives the loss of each keeper in turn."""
     world.run_until(everybody_sees_everybody, within=20.0)
     clients = SpaceClients(world)
     rng = world.seed.stream("story")

@@ -106,7 +106,7 @@ def _decode(raw: bytes) -> tuple[Datagram, Body]:
 
 
 class LanMulticastCore:
-    """The state of one node's multicast discovery. ``nonce`` must be ``NONCE_BYTES`` random bytes, new at each start."""
+    """One node's multicast discovery. ``nonce`` must be ``NONCE_BYTES`` random bytes, new at each start."""
 
     def __init__(self, announcement: Announcement, nonce: bytes, rng: Random, now: int) -> None:
         self.counts: Counter[str] = Counter()  # received datagrams, by their outcome

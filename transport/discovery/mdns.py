@@ -42,8 +42,7 @@ class MulticastDns:
         self._ended = asyncio.Event()
         self._changed = asyncio.Event()
         self._state = "not started"
-        # Whether a new node's search waits for mDNS. On loopback it need not, since no firewall blocks multicast
-        # discovery there.
+        # Whether a new node's search waits for mDNS. On loopback it need not: no firewall blocks our multicast there.
         self._is_awaited = False
         self._links: dict[tuple[Interface, ...], MdnsLink] = {}  # by the addresses of one interface
         self._counts: Counter[str] = Counter(services_heard=0, hints=0, other_mesh=0)

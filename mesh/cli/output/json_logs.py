@@ -249,9 +249,8 @@ def _data(values: dict[str, Any]) -> str:
         return text
     share = TEXT_CHARS_MAX // 3 // len(values)  # escaping a text of JSON again may double it
     parts = {name: _encode(each) for name, each in values.items()}
-    shorter = _encode(
-        {name: values[name] if len(each) <= share else _truncate(each, share) for name, each in parts.items()}
-    )
+    truncated = {name: values[name] if len(part) <= share else _truncate(part, share) for name, part in parts.items()}
+    shorter = _encode(truncated)
     return shorter if len(shorter) <= TEXT_CHARS_MAX else _encode({"…": _truncate(text, TEXT_CHARS_MAX // 3)})
 
 

@@ -114,12 +114,8 @@ class MemberBackend(Backend):
     async def _return_to_voters(self, timeout: float) -> None:
         """Former voters continue if the members that brought the etcd run without it, but not if they are only off."""
         consensus = self._consensus
-        if (
-            consensus.url is None
-            and not consensus.inherited
-            and not consensus.uses_voters
-            and consensus.is_bootstrapped
-        ):
+        has_no_url = consensus.url is None and not consensus.inherited
+        if has_no_url and not consensus.uses_voters and consensus.is_bootstrapped:
             await self._context.wait_for("writes", CHOICES, timeout)
             present = {peer.name for peer in self._context.peers.values() if peer.is_present}
             locations = [location for store in consensus.stores() for location in self._choices.locations(store)]

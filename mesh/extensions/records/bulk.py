@@ -125,7 +125,7 @@ class Bulk:
             headers, lagging = await self._prepare(headers, learners, old)
             outcomes.update((header.key, Outcome.LATER) for header in lagging)
 
-        # A keeper promises only if its log is the fingerprinted one. So that log is the best of the majority.
+        # A keeper promises only if its log matches the fingerprint. So that log is the best of the majority.
         ballot = next_ballot(headers, self._rng.getrandbits(NONCE_BITS))
         headers, answers = await self._vote(headers, old.keepers, Many(Phase.CLAIM, old, ballot), joint, learners)
         abstaining = members_with(Code.REFUSED, answers)

@@ -269,7 +269,7 @@ class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
 
 
 class Survey(Struct, array_like=True, frozen=True, tag=15, gc=False):
-    """Return how your copies differ from the fingerprinted ones. A result is a position in ``Answer.tails``, or negative."""
+    """Return how your copies differ from the fingerprints. A result is a position in ``Answer.tails``, or negative."""
 
     marks: Fingerprints
 
@@ -292,7 +292,7 @@ class Phase(IntEnum):
 
 
 class Many(Struct, array_like=True, frozen=True, tag=16, gc=False):
-    """One step of a change of keepers, for each copy that equals a fingerprinted one. A result is a ``Code``, or negative."""
+    """One step of a keeper change, for each copy that matches a fingerprint. A result is a ``Code``, or negative."""
 
     phase: Phase
     config: Config  # of the records after this step

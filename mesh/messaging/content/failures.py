@@ -82,7 +82,7 @@ def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = 
 
 
 def shortened(words: str) -> str:
-    """Truncate a text to ``WORDS_MAX`` characters. The end is kept too, since it names the root of a chain of errors."""
+    """Truncate a text to ``WORDS_MAX`` characters. The end is kept too: it names the root of a chain of errors."""
     words = words.encode(errors="backslashreplace").decode()  # a lone surrogate could not be sent
     if len(words) <= WORDS_MAX:
         return words

@@ -42,10 +42,8 @@ class DeadLetterQueue:
 
     def all(self) -> list[DeadLetter]:
         return [
-            DeadLetter(
-                message.id, NodeId(message.to), decode_body(message.body), message.reason, message.tries, message.made
-            )
-            for message in self._messages.values()
+            DeadLetter(dead.id, NodeId(dead.to), decode_body(dead.body), dead.reason, dead.tries, dead.made)
+            for dead in self._messages.values()
         ]
 
     def add(self, messages: Sequence[DurableMessage], reason: str) -> None:

@@ -4,8 +4,8 @@ A handler's writes to this node's spaces since its last await (up to 255 changes
 record that the message was handled. So these writes take effect exactly once. Other effects may be repeated: if the
 node crashes in the few milliseconds before that commit, the message is delivered again with the same ``id``.
 
-A sender draws a random *life* at each start, and numbers its messages within it
-(``message.py``). Messages are handled in order, so the last number of each life is enough to recognise duplicates.
+A sender draws a random *life* at each start, and numbers its messages within it (``message.py``).
+Messages are handled in order, so the last number of each life is enough to recognise duplicates.
 A round is one pass of the sender through its unacknowledged messages. A refusal starts a new one (``outbox.py``).
 """
 
@@ -79,9 +79,7 @@ class _Sender:
         self.saved: dict[bytes, int] = {}  # that is recorded on disk
         self.current: Post | None = None  # being handled; if this is reset meanwhile, the handler's result is ignored
         self.round = -1  # the round of the last message on the present link, or -1
-        self.refused = (
-            -1
-        )  # the round in which a message was refused; its further messages are ignored, to keep the order
+        self.refused = -1  # the round with a refusal; its further messages are ignored, to keep the order
         self.refusal: Receipt | None = None  # waits to be sent
         self.unacknowledged: dict[bytes, int] = {}  # the numbers for the next receipts, by life
         self.is_ack_scheduled = False

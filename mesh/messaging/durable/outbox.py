@@ -1,6 +1,6 @@
 """Sends durable messages: stores them on disk, and repeats them until they are handled or expire.
 
-A *life* is the random id of one start of its sender (``message.py``).
+A *life* is the random id of one start of the sender (``message.py``).
 
 The messages to one receiver are handled strictly in order, so a message whose handler fails blocks the later ones until
 it succeeds or becomes a dead letter. The protocol is go-back-N: a window of messages is in flight, and receipts are
@@ -53,9 +53,7 @@ from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_MESSAGES = 256  # in flight to one receiver, whose queue holds four times as many
 WINDOW_BYTES = 1 << 20  # of their bodies
-DELETE_AFTER_NS = (
-    20 * MILLISECOND
-)  # acknowledged messages are deleted in batches; a crash before that only repeats them
+DELETE_AFTER_NS = 20 * MILLISECOND  # acknowledged messages are deleted in batches; an earlier crash only repeats them
 RESEND_S = 3.0  # between repeats of a relayed message that has no receipt (guess)
 SWEEP_S = 1.0  # between searches for expired messages
 
@@ -278,9 +276,8 @@ class Outbox:
         if to is None:
             to = self._successor(NodeId(dead.to), dead.name) or NodeId(dead.to)
             name = dead.name
-        again = DurableMessage(
-            bytes(to), b"", 0, 0, dead.body, self._env.now() // MILLISECOND, about=dead.about, name=name
-        )
+        now = self._env.now() // MILLISECOND
+        again = DurableMessage(bytes(to), b"", 0, 0, dead.body, now, about=dead.about, name=name)
         try:
             return await self._store(again, [dead_range(dead)])
         except (MemberGone, OutboxFull, StorageFailed):
@@ -502,12 +499,8 @@ class Outbox:
     def close(self) -> None:
         """Stop sending. Unacknowledged messages stay on disk."""
         self._is_closed = True
-        timers = [
-            self._delete_timer,
-            self._sweep_timer,
-            self._resend_timer,
-            *(box.timer for box in self._boxes.values()),
-        ]
+        timers = [self._delete_timer, self._sweep_timer, self._resend_timer]
+        timers += [box.timer for box in self._boxes.values()]
         for timer in timers:
             if timer is not None:
                 timer.cancel()

@@ -2,8 +2,7 @@
 
 A publisher has one log, so its messages keep their order whichever way they travel. The members that did not get a
 segment see it as a gap in that log. So the first frame after a segment carries a ``SegmentSummary``, with which a
-member that subscribes to none of its topics skips it. ``DIRECT`` and ``SUMMARISES`` are flags in the low bits of
-``frame.hlc``.
+member that subscribes to none of its topics skips it. ``DIRECT`` and ``SUMMARISES`` are low bits of ``frame.hlc``.
 """
 
 from __future__ import annotations
@@ -97,9 +96,7 @@ class DirectSegments:
     """What a publisher remembers of its direct segments, to say which messages a subscriber can skip."""
 
     def __init__(self) -> None:
-        self._segments: deque[tuple[int, int]] = deque(
-            maxlen=SEGMENTS_MAX
-        )  # the sequence before each, and its last one
+        self._segments: deque[tuple[int, int]] = deque(maxlen=SEGMENTS_MAX)  # the sequence before each, and its last
         self._topics: dict[str, _Use] = {}  # least recently used first
         # Pairs of a time and a sequence. All messages up to that sequence were published before that time.
         self._marks: deque[tuple[int, int]] = deque(maxlen=MARKS_MAX)

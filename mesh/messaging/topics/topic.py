@@ -421,7 +421,7 @@ class Topics:
         return first_item(frame)[1] if frame is not None and frame.hlc & SUMMARISES else None
 
     def _skip_segment(self, log: TopicLog) -> bool:
-        """Skip the direct segment before the buffered frames, if no subscription matches it and nothing else is missing."""
+        """Skip the direct segment before the buffered frames, if it has no subscriber and nothing else is missing."""
         if (segment := self._segment_before(log)) is None or segment.after > log.head.seq:
             return False
         if self._readers.wants(segment.topics):

@@ -135,9 +135,7 @@ class SqliteStorage:
         self._getting = threading.Lock()  # ``get`` may be called on any thread
         self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()
-        self.before_deletes: Callable[[Sequence[KeyRange]], None] = lambda deletes: (
-            None
-        )  # called on the thread that commits
+        self.before_deletes: Callable[[Sequence[KeyRange]], None] = lambda deletes: None  # runs on the commit's thread
         self._damaged: dict[tuple[str, bytes], None] = {}  # tables and keys, as an ordered set
         try:
             make_private_folder(Path(directory))
@@ -300,7 +298,7 @@ class SqliteStorage:
             )
 
     def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
-        """Apply ``deletes`` and store ``puts`` atomically. On a full volume the blob cache is emptied and not written."""
+        """Apply ``deletes`` and ``puts`` atomically. On a full volume the blob cache is emptied and not written."""
         self.before_deletes(deletes)
         with GATE:
             self._commit_or_evict(puts, deletes)

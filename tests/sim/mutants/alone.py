@@ -66,7 +66,9 @@ CHECKERS: dict[str, tuple[str, tuple[Off | str, ...]]] = {
     "rounds": ("repair-takes-its-time", (("demand_rounds", _rounds),)),
     "calls": ("not-sealed-at-all", ((CallChecker, "_hand_on", lambda self, node, hand_on, *what: hand_on(*what)),)),
     "topics": ("losses-counted-twice", ((TopicReader, "check", _nothing),)),
-    "letters": ("window-not-kept", ((DurableMessages, "check", _nothing), (DurableMessages, "_demand_order", _nothing))),
+    "letters": (
+        "window-not-kept", ((DurableMessages, "check", _nothing), (DurableMessages, "_demand_order", _nothing)),
+    ),
 }  # type: ignore[dict-item, unused-ignore]  # fmt: skip
 
 

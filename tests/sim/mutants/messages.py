@@ -128,7 +128,7 @@ def outbox_in_memory() -> Iterator[None]:
 
 @mutant("calls", 3)
 def asked_again_on_a_new_link() -> Iterator[None]:
-    """A question that got no answer before its link ended is asked once more."""
+    """A request that got no answer before its link ended is asked once more."""
     send, linked = Outgoing.send_linked, Outbox.linked
     asked: dict[Any, dict[NodeId, list[Any]]] = {}
 
@@ -147,7 +147,7 @@ def asked_again_on_a_new_link() -> Iterator[None]:
 
 @mutant("calls", 3)
 def busy_after_all() -> Iterator[None]:
-    """A question is refused as "busy, nothing ran" when its handler was slow."""
+    """A request is refused as "busy, nothing ran" when its handler was slow."""
     ask = Handlers._run_request
 
     async def late(self: Any, peer: Any, message: Any, handler: Any, context: Any) -> Any:
@@ -163,7 +163,7 @@ def busy_after_all() -> Iterator[None]:
 
 @mutant("calls", 2)
 def keys_forgotten() -> Iterator[None]:
-    """A question under a key runs its handler each time it comes."""
+    """A request under a key runs its handler each time it comes."""
     with (
         patch.object(IdempotencyTable, "answer", lambda self, slot, now: None),
         patch.object(IdempotencyTable, "is_under_way", lambda self, slot: False),
@@ -207,9 +207,9 @@ def answered_before_the_disk() -> Iterator[None]:
 def answers_in_a_commit_of_their_own() -> Iterator[None]:
     """What a handler wrote to a space is on disk before its answer is."""
 
-    def alone(self: Any, puts: Any, cuts: Any, saved: Any, lost: Any) -> None:
+    def alone(self: Any, puts: Any, deletes: Any, saved: Any, lost: Any) -> None:
         self._seal_all()
-        self._journal.append(puts, [("answers", b"", b"")], saved=saved, lost=lost)  # a cut begins a new commit
+        self._journal.append(puts, [("answers", b"", b"")], saved=saved, lost=lost)  # a delete begins a new commit
 
     with patch.object(Batch, "add", alone):
         yield

@@ -122,7 +122,7 @@ class Directory:
 
     def next_charter(self, group: str = "", founders: tuple[bytes, ...] = (), *, is_restore: bool = False) -> Charter:
         """A charter that replaces all known ones. Without ``group`` it names a new one, after its initial voters:
-        members that found the same voters at the same time then found the same group.
+        members that bootstrap the same voters at the same time then get the same group.
 
         After the first, a generation is at least the wall time in seconds. So it is also above that of an earlier
         charter which this member has missed.

@@ -28,7 +28,7 @@ class VotersChanged(Fact):
 
 @dataclass(frozen=True, slots=True)
 class VotersConflict(Fact):
-    """Several ``groups`` of voters were bootstrapped separately. None decides until a person runs ``gossamer voters choose``."""
+    """Several ``groups`` were bootstrapped separately. None decides until you run ``gossamer voters choose``."""
 
     name: ClassVar[str] = "voters.conflict"
     level: ClassVar[str] = "warning"

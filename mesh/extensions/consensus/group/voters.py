@@ -172,8 +172,7 @@ class Voters:
 
     async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Of groups that were bootstrapped separately, keep the one with this id, or with a voter of this name. The
-        keys and locks of the others are discarded. Later versions and tokens are greater than those of all the
-        groups."""
+        keys and locks of the others are discarded. Later versions and tokens are greater than those of all groups."""
         until = self._deadline(timeout)
         directory = self._directory
         chosen = directory.group_named(group)

@@ -31,8 +31,7 @@ class Record(Struct, array_like=True, frozen=True):
 class Charter(Record, frozen=True):
     """A person's decision that ``group`` is the group of this mesh. It ends the charters that it ``replaces``.
 
-    ``founders``, the initial voters, begin with an empty state. There are none if an existing group was chosen or
-    recovered.
+    ``founders``, the initial voters, begin with an empty state. A chosen or recovered group has none.
     """
 
     group: str

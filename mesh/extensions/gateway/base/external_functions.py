@@ -53,7 +53,7 @@ def add_function(
 
 
 def as_word(name: str) -> str:
-    """Convert ``name`` to a valid name of an agent or capability. A long one is truncated, and ends in part of its hash."""
+    """Convert ``name`` to a valid agent or capability name. A long one is truncated, and ends in part of its hash."""
     word = "".join(each if each.isprintable() and each != "/" else "." for each in name) or "agent"
     return word if len(word) <= WORD_CHARS_MAX else _with_hash(word, name)
 

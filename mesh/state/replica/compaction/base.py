@@ -207,7 +207,7 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None], staying: Maps =
 
 
 def _squeeze(state: SpaceState, new: NewBase, staying: Maps = NO_MAPS) -> Deciding[NewBase | None]:
-    """Return ``new`` in a form that fits into one commit, if the volume has little free space and there is such a form."""
+    """Return ``new`` in a form that fits into one commit, if free space is low and there is such a form."""
     stored = state.base.blocks
     maps = new.snapshot.maps
     limits = state.host.write_limits()
@@ -233,9 +233,8 @@ def _squeeze(state: SpaceState, new: NewBase, staying: Maps = NO_MAPS) -> Decidi
     freed += sum([delta.size for digest, delta in stored.deltas.items() if digest not in pinned])
     freed += _bytes_below(state, new.snapshot, enough=written + COMMIT_BYTES - freed)
     expandable = [block for block in blocks_in(maps) if block.digest in found]
-    commit = deltas.best_commit(
-        expandable, all_deltas, pinned, deltas.Commit((), written, freed), state.host.write_limits()
-    )
+    least = deltas.Commit((), written, freed)
+    commit = deltas.best_commit(expandable, all_deltas, pinned, least, state.host.write_limits())
     if commit is None:
         return None
     for digest in commit.expanded:

@@ -37,7 +37,7 @@ def is_due(state: SpaceState) -> bool:
 
 
 def step(state: SpaceState) -> Deciding[bool]:
-    """Convert the first blocks of format 5, unless the volume has little free space. Returns whether that has succeeded."""
+    """Convert the first blocks of format 5, unless free space is low. Returns whether that has succeeded."""
     step_bytes = _step_bytes(state)
     if not step_bytes:
         return False

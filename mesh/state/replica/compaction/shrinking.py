@@ -23,9 +23,7 @@ def shrink(state: SpaceState) -> Actions:
     """Compact the live document, unless it is unchanged since the last attempt. Call it whenever the volume is full."""
     yield Start(base.expand_deltas(state))
     is_small = not state.is_paged and state.base.size + state.bytes < BYTES_MIN
-    is_running = (
-        state.is_shrinking and not state.base.needs_free_space
-    )  # one that waits for free space may need a successor
+    is_running = state.is_shrinking and not state.base.needs_free_space  # one that waits may need a successor
     if is_small or is_running or state.backup.doubted or state.compaction.shrunk_at == _position(state):
         return
     # Other writes than deletes would be lost, and each loss would outdate the compaction.

@@ -195,12 +195,12 @@ def start_over(state: SpaceState, log: Log) -> Actions:
 def withdraw(state: SpaceState, log: Log, seq: int, warning: str = "") -> Actions:
     """Withdraw an own log from ``seq`` on, and keep its frames for the program. Writing continues in a new log."""
     reason = OLDER_COPY + warning
-    last_common = min(log.saved, log.head_before(state.disk, seq))
-    frames = [parse(raw) for raw in log.frames_after(state.disk, last_common.seq, log.saved.seq)]
+    shared = min(log.saved, log.head_before(state.disk, seq))
+    frames = [parse(raw) for raw in log.frames_after(state.disk, shared.seq, log.saved.seq)]
     if log is state.own:
-        yield from own_log.take_back(state, "peers hold another history of this log", reason, to=last_common)
+        yield from own_log.take_back(state, "peers hold another history of this log", reason, to=shared)
     else:
-        state.truncate(log, last_common)
+        state.truncate(log, shared)
         yield from _withdraw_dependent_writes(state, log, reason)
     yield from rejected_writes.keep(state, log.slot, frames, reason)
     yield from own_log.mark_checked(state, log)  # comes last, so that the log is checked again after a crash in between

@@ -73,9 +73,9 @@ def prove(state: SpaceState, log: Log, proof: Proof) -> Actions:
     slot = log.slot
     if seq <= log.floor.seq or is_proven(state, log, seq):
         return
-    last_common = log.head_before(state.disk, seq)
+    shared = log.head_before(state.disk, seq)
     if slot.origin.node == state.node:
-        ours = [parse(raw) for raw in log.frames_after(state.disk, last_common.seq, log.saved.seq)]
+        ours = [parse(raw) for raw in log.frames_after(state.disk, shared.seq, log.saved.seq)]
         yield from rejected_writes.keep(
             state, slot, ours, "its log has two histories, and is dropped from there on by all"
         )
@@ -83,14 +83,12 @@ def prove(state: SpaceState, log: Log, proof: Proof) -> Actions:
     state.forks.starts[log.actor] = seq
     evidence = proof.message
     state.forks.proofs[slot.origin] = evidence
-    yield Write(
-        [(records.FORKS, records.log_key(slot), pack(evidence))], [records.range_from(slot, last_common.seq + 1)]
-    )
+    yield Write([(records.FORKS, records.log_key(slot), pack(evidence))], [records.range_from(slot, shared.seq + 1)])
     state.early.drop(slot.origin, since=seq)
     if log is state.own:
-        yield from own_log.take_back(state, "another signed with this node's key", "its history forked", to=last_common)
-    elif log.head.seq > last_common.seq:
-        state.truncate(log, last_common)
+        yield from own_log.take_back(state, "another signed with this node's key", "its history forked", to=shared)
+    elif log.head.seq > shared.seq:
+        state.truncate(log, shared)
         yield Rebuild()
     yield EmitFact(LogForked(slot.origin, state.title, seq))
     yield from on_grown(state, log)

@@ -269,7 +269,7 @@ class StoredBlocks:
     # -- expansion -----------------------------------------------------------------------------------------------------
 
     def begin_expansion(self, digests: Collection[bytes], document_maps: Maps) -> list[KeyRange]:
-        """Return the deletes for the commit that stores these deltas as blocks. Call ``end_expansion`` if it succeeds."""
+        """Return the deletes for the commit that stores these deltas as blocks. Call ``end_expansion`` on success."""
         others = [self.deltas[digest] for digest in self.deltas.keys() - digests]
         unused = sources_of(self.deltas.values()) - sources_of(others) - self.in_use(self.maps, document_maps)
         self._stored -= unused
