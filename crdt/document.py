@@ -296,7 +296,7 @@ class Document(Intake, Objects):
         self._add_deps(advanced)
         self._digest = None
         self.stale.note_all(self._root)
-        self._census = None  # the snapshot may include another leader's mark
+        self._census = None  # the snapshot may include another leader's barrier
         self.hlc.observe(theirs.hlc)
         if self._history is not None:
             self._history.skip({self.actors.names[index]: mine[index] for index in advanced})

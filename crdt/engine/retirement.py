@@ -84,7 +84,7 @@ class Barrier(Op, tag=45):
     """A point in the causal order that changes no value. With ``asks``, each replica is to write a change after it.
 
     Garbage collection uses it to learn what the other replicas have seen (``garbage``). A replica that has seen any
-    barrier no longer chooses a tombstone as the parent of an insertion (``Fugue.hook``).
+    barrier no longer chooses a tombstone as the parent of an insertion (``Fugue.edge``).
     """
 
     shows: ClassVar[bool] = False

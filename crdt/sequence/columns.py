@@ -6,7 +6,7 @@ as many adjacent spans as continue each other and are all visible or all tombsto
     authors  for each actor, its rank in the snapshot and its insertions (``_write_insertions``)
     firsts   for each run, its first element, as ``number * len(authors) + position of its author``
     sizes    for each run, its size; negative for tombstones
-    hooks    for each run, ``AFTER_PREVIOUS``, ``AT_ROOT``, or ``2 + (2 * number + side) * len(authors) + position``.
+    edges    for each run, ``AFTER_PREVIOUS``, ``AT_ROOT``, or ``2 + (2 * number + side) * len(authors) + position``.
              If it sorts by another actor (see ``purge``): ``~(that code * actors in the snapshot + that actor's rank)``
     content  the visible elements
 
@@ -28,12 +28,12 @@ from crdt.core.causal import Ranks, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from crdt.core.errors import InvalidBytes
 from crdt.sequence.author import Author, Element, first_of
-from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook, in_order
+from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
 from crdt.sequence.spans import SPAN_LONG, Span, Spans
 
 AFTER_PREVIOUS = 0  # the run is the right child of its actor's previous element
 AT_ROOT = 1
-TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the hook to the right of the actor's previous element
+TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the edge to the right of the actor's previous element
 
 SIZE_MAX = 1 << 32  # elements of a run or an insertion
 COUNT_MAX = 1 << 60  # elements of an author
@@ -46,8 +46,8 @@ TABLE_MAX = 4  # up to this average size of spans, placing them in a table is qu
 # -- encoding --------------------------------------------------------------------------------------------------------
 
 
-def _runs(store: Fugue) -> Iterator[tuple[Element, int, Hook, bool]]:
-    """Yield the first element, size and hook of each run, and whether it is visible."""
+def _runs(store: Fugue) -> Iterator[tuple[Element, int, Edge, bool]]:
+    """Yield the first element, size and edge of each run, and whether it is visible."""
     head: Span | None = None
     size = 0
     for span in store.spans:
@@ -82,22 +82,22 @@ def freeze(store: Fugue, names: Ranks) -> list[Any]:
     authors = [[names.ranks[actor], _write_insertions(store.authors[actor])] for actor in actors]
     firsts = []
     sizes = []
-    hooks = []
-    for first, size, hook, live in _runs(store):
+    edges = []
+    for first, size, edge, live in _runs(store):
         firsts.append((first >> INDEX_BITS) * width + positions[first & INDEX_MASK])
         sizes.append(size if live else -size)
-        if hook == ROOT:
+        if edge == ROOT:
             code = AT_ROOT
-        elif hook == 2 * first - TO_PREVIOUS:
+        elif edge == 2 * first - TO_PREVIOUS:
             code = AFTER_PREVIOUS
         else:
-            parent = hook >> 1
+            parent = edge >> 1
             number = parent >> INDEX_BITS
-            code = 2 + (number << 1 | hook & RIGHT) * width + positions[parent & INDEX_MASK]
+            code = 2 + (number << 1 | edge & RIGHT) * width + positions[parent & INDEX_MASK]
         if first in store.sorts_as:
             code = ~(code * len(names.names) + names.ranks[store.sorts_as[first]])
-        hooks.append(code)
-    return [authors, firsts, sizes, hooks, store.content()]
+        edges.append(code)
+    return [authors, firsts, sizes, edges, store.content()]
 
 
 def _write_insertions(author: Author) -> list[int]:
@@ -124,18 +124,18 @@ def decode(plain: bytes, kind: str) -> Any:
 
 def thaw(store: Fugue, plain: Any, names: Thaw) -> list[int]:
     """Fill an empty ``store`` from its columns. Returns its actors by position. Raises ``InvalidBytes``."""
-    authors, firsts, sizes, hooks, content = plain[:5]
+    authors, firsts, sizes, edges, content = plain[:5]
     actors = [names.index(rank) for rank, _ in authors]
     for rank, insertions in authors:
         store.authors[names.index(rank)] = _read_insertions(rank, insertions, names)
-    if not actors or len(store.authors) < len(actors) or not len(firsts) == len(sizes) == len(hooks) > 0:
+    if not actors or len(store.authors) < len(actors) or not len(firsts) == len(sizes) == len(edges) > 0:
         raise InvalidBytes("malformed sequence")
     reader = _ContentReader(iter([content]) if type(content) is list else text_parts(content))
     spans: list[Span] = []
     for at in range(0, len(firsts), RUNS_TOGETHER):
         part = slice(at, at + RUNS_TOGETHER)
-        plain_hooks = _read_sort_actors(store, firsts[part], hooks[part], actors, names)
-        spans += _read_spans(firsts[part], sizes[part], plain_hooks, actors, reader)
+        plain_edges = _read_sort_actors(store, firsts[part], edges[part], actors, names)
+        spans += _read_spans(firsts[part], sizes[part], plain_edges, actors, reader)
     reader.require_end()
     store.spans = Spans(spans)
     _fill_authors(store, _by_number(store, spans))
@@ -189,25 +189,25 @@ class _ContentReader:
             raise InvalidBytes("sequence has more content than elements")
 
 
-def _read_sort_actors(store: Fugue, firsts: list[int], hooks: list[int], actors: list[int], names: Thaw) -> list[int]:
-    """Fill ``store.sorts_as`` from the negative ``hooks``. Returns the hooks without those actors."""
-    if min(hooks) >= 0:
-        return hooks
-    plain_hooks = []
-    for first, hook in zip(firsts, hooks, strict=True):
-        if hook < 0:
-            hook, rank = divmod(~hook, len(names))
+def _read_sort_actors(store: Fugue, firsts: list[int], edges: list[int], actors: list[int], names: Thaw) -> list[int]:
+    """Fill ``store.sorts_as`` from the negative ``edges``. Returns the edges without those actors."""
+    if min(edges) >= 0:
+        return edges
+    plain_edges = []
+    for first, edge in zip(firsts, edges, strict=True):
+        if edge < 0:
+            edge, rank = divmod(~edge, len(names))
             number, position = divmod(first, len(actors))
             actor = names.index(rank)
             if actor == actors[position]:
                 raise InvalidBytes("sequence element has a redundant sort override")
             store.sorts_as[number << INDEX_BITS | actors[position]] = actor
-        plain_hooks.append(hook)
-    return plain_hooks
+        plain_edges.append(edge)
+    return plain_edges
 
 
 def _read_spans(
-    firsts: list[int], sizes: list[int], hooks: list[int], actors: list[int], content: _ContentReader
+    firsts: list[int], sizes: list[int], edges: list[int], actors: list[int], content: _ContentReader
 ) -> list[Span]:
     """Decode one portion of runs. It goes column by column for speed, since a run is often only one letter."""
     width = len(actors)
@@ -215,14 +215,14 @@ def _read_spans(
     # Numbers begin at 1, so no run may begin at number 0, or have that as its parent.
     if min(firsts) < width or 0 in sizes or not -SIZE_MAX < min(sizes) <= longest < SIZE_MAX:
         raise InvalidBytes("malformed run of sequence elements")
-    if not set(range(2, 2 + 2 * width)).isdisjoint(hooks):
+    if not set(range(2, 2 + 2 * width)).isdisjoint(edges):
         raise InvalidBytes("run of sequence elements has an invalid parent")
-    if AFTER_PREVIOUS in hooks:
-        for code, hook in zip(firsts, hooks, strict=True):
-            if hook == AFTER_PREVIOUS and code < 2 * width:
+    if AFTER_PREVIOUS in edges:
+        for code, edge in zip(firsts, edges, strict=True):
+            if edge == AFTER_PREVIOUS and code < 2 * width:
                 raise InvalidBytes("an actor's first element cannot have a predecessor")
     elements = [code // width * ONE + actors[code % width] for code in firsts]
-    parents = _read_hooks(hooks, elements, actors)
+    parents = _read_edges(edges, elements, actors)
     ends = list(accumulate([size if size > 0 else 0 for size in sizes]))
     if longest > SPAN_LONG or ends[-1] > TAKEN_MAX:
         return [span for run in zip(elements, sizes, parents, strict=True) for span in _split_run(*run, content)]
@@ -231,23 +231,23 @@ def _read_spans(
     return list(map(Span, elements, map(abs, sizes), contents, parents, [size > 0 for size in sizes]))
 
 
-def _read_hooks(codes: list[int], elements: list[Element], actors: list[int]) -> list[Hook]:
+def _read_edges(codes: list[int], elements: list[Element], actors: list[int]) -> list[Edge]:
     low_bits = [actor << 1 | side for side in (0, RIGHT) for actor in actors]
     codes_per_number = len(low_bits)
-    hooks_per_number = 2 * ONE
-    hooks = []
+    edges_per_number = 2 * ONE
+    edges = []
     for code, element in zip(codes, elements, strict=True):
         if code > AT_ROOT:
             code -= 2
-            hooks.append(code // codes_per_number * hooks_per_number + low_bits[code % codes_per_number])
+            edges.append(code // codes_per_number * edges_per_number + low_bits[code % codes_per_number])
         elif code == AT_ROOT:
-            hooks.append(ROOT)
+            edges.append(ROOT)
         else:
-            hooks.append(2 * element - TO_PREVIOUS)
-    return hooks
+            edges.append(2 * element - TO_PREVIOUS)
+    return edges
 
 
-def _split_run(first: Element, size: int, parent: Hook, content: _ContentReader) -> Iterator[Span]:
+def _split_run(first: Element, size: int, parent: Edge, content: _ContentReader) -> Iterator[Span]:
     """Yield a run as spans of at most ``SPAN_LONG`` visible elements."""
     if size < 0:
         yield Span(first, -size, None, parent, False)
@@ -308,10 +308,10 @@ def _fill_authors(store: Fugue, by_number: dict[int, Iterable[Span]]) -> None:
 def _build_tree(store: Fugue, spans: list[Span]) -> None:
     """Attach the spans to their parents, and check that the tree has the order in which they are listed.
 
-    Otherwise a replica that loads the snapshot would show another order than one that joins it by its hooks.
+    Otherwise a replica that loads the snapshot would show another order than one that joins it by its edges.
     """
-    children_at: dict[Hook, Any] = {}
-    shared_hooks: list[Hook] = []
+    children_at: dict[Edge, Any] = {}
+    shared_edges: list[Edge] = []
     for span in spans:
         earlier = children_at.setdefault(span.parent, span)
         if earlier is not span:
@@ -319,22 +319,22 @@ def _build_tree(store: Fugue, spans: list[Span]) -> None:
                 earlier.append(span)
             else:
                 children_at[span.parent] = [earlier, span]
-                shared_hooks.append(span.parent)
-    for hook in shared_hooks:
-        _require_sorted(store, children_at[hook])
+                shared_edges.append(span.parent)
+    for edge in shared_edges:
+        _require_sorted(store, children_at[edge])
     store.children_at = children_at
     if _is_in_order(spans, children_at):
         return
     # A run may have a child in its middle, if that sorts after the rest of the run. A span may not, so split it.
-    for hook in [hook for hook in children_at if hook != ROOT]:
-        parent, offset = store.span(hook >> 1)
-        offset += hook & RIGHT
+    for edge in [edge for edge in children_at if edge != ROOT]:
+        parent, offset = store.span(edge >> 1)
+        offset += edge & RIGHT
         if 0 < offset < parent.size:
-            inner_hook = 2 * (parent.first + offset * ONE) - TO_PREVIOUS
-            others = children_at.get(inner_hook, [])
+            inner_edge = 2 * (parent.first + offset * ONE) - TO_PREVIOUS
+            others = children_at.get(inner_edge, [])
             rest = store.split(parent, offset)
             siblings = [rest, *others] if type(others) is list else [rest, others]
-            children_at[inner_hook] = siblings if len(siblings) > 1 else rest
+            children_at[inner_edge] = siblings if len(siblings) > 1 else rest
             _require_sorted(store, siblings)
     if in_order(children_at) != list(store.spans):
         raise InvalidBytes("sequence elements are out of order")
@@ -345,7 +345,7 @@ def _require_sorted(store: Fugue, siblings: list[Span]) -> None:
         raise InvalidBytes("sequence elements are out of order")
 
 
-def _is_in_order(spans: list[Span], children_at: Mapping[Hook, Any]) -> bool:
+def _is_in_order(spans: list[Span], children_at: Mapping[Edge, Any]) -> bool:
     """Whether ``in_order`` would return ``spans``. This is quicker: it builds no list, and saves look-ups."""
     stack: list[Span] = []
     current: Any = children_at.get(ROOT)

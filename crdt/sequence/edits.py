@@ -7,7 +7,7 @@ names of the change.
 A forged operation may name an element that does not exist. It must not fail, since part of its change may be applied
 already. So such an insertion goes to the root, and such a removal does nothing.
 
-The *id* of an element is its actor, the sequence number of its insertion, and its offset in that insertion. A *hook* is
+The *id* of an element is its actor, the sequence number of its insertion, and its offset in that insertion. An edge is
 the parent and the side at which an insertion is attached to the tree (``fugue``).
 """
 
@@ -24,7 +24,7 @@ from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.path import OFFSET_MAX, check_path
 from crdt.sequence.author import Range
-from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook
+from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
 from crdt.sequence.spans import SPAN_MAX
 
 DISTANCE_MAX = 1 << 42
@@ -32,11 +32,11 @@ RANGE_FIELDS = 5  # integers for each range of a removal
 RANGES_MAX = 4096  # in one operation, which keeps it well below the size limit of a change
 
 _Distance = Annotated[int, Meta(gt=-DISTANCE_MAX, lt=DISTANCE_MAX)]
-Place: TypeAlias = _Distance | list[int]  # a ``Hook`` on the wire
+Place: TypeAlias = _Distance | list[int]  # an ``Edge`` on the wire
 
 
 class Insert(Op):
-    """Insert the ``content`` that a subclass adds. ``place`` is its hook, in one of these forms:
+    """Insert the ``content`` that a subclass adds. ``place`` is its edge, in one of these forms:
 
         0                       the root
         n                       to the right of the last element of the author's operation at distance n
@@ -86,23 +86,23 @@ class Insert(Op):
             raise InvalidBytes("malformed sequence position")
 
 
-def write_place(store: Fugue, hook: Hook, doc: Owner) -> Place:
-    """Encode ``hook`` for the next operation of ``doc``."""
-    if hook == ROOT:
+def write_place(store: Fugue, edge: Edge, doc: Owner) -> Place:
+    """Encode ``edge`` for the next operation of ``doc``."""
+    if edge == ROOT:
         return 0
-    parent = hook >> 1
+    parent = edge >> 1
     actor = parent & INDEX_MASK
     seq, offset, width = store.authors[actor].origin(parent >> INDEX_BITS)
     if actor != doc.index:
         doc.seen(())
-        return [doc.refer(doc.actors.names[actor]), seq, offset << 1 | hook & RIGHT]
+        return [doc.refer(doc.actors.names[actor]), seq, offset << 1 | edge & RIGHT]
     distance = doc.upcoming - seq
-    if hook & RIGHT:
+    if edge & RIGHT:
         return distance if offset + 1 == width else [distance, offset << 1 | RIGHT]
     return [distance, offset << 1] if offset else -distance
 
 
-def read_place(store: Fugue, place: Any, dot: Dot, refs: Sequence[int]) -> Hook:
+def read_place(store: Fugue, place: Any, dot: Dot, refs: Sequence[int]) -> Edge:
     """Decode the ``place`` of operation ``dot``. Returns the root if its element does not exist."""
     actor = dot & INDEX_MASK
     seq = dot >> INDEX_BITS

@@ -1,7 +1,7 @@
 """Orders the elements of a sequence so that all replicas agree, in whatever order the insertions arrive.
 
 Each element is a left or right child of another in a tree, and the sequence is that tree's in-order traversal. An
-insertion names its parent and side, its *hook*. Siblings are sorted by the names of their actors. What an actor types
+insertion names its parent and side, its edge. Siblings are sorted by the names of their actors. What an actor types
 at one place is one subtree, so concurrent texts are not interleaved, whether they were typed forwards or backwards.
 
 A removed element stays as a *tombstone* without content, since a concurrent insertion may name it as its parent.
@@ -23,16 +23,16 @@ from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from crdt.sequence.author import Author, Element, Range, first_of
 from crdt.sequence.spans import SPAN_MAX, Span, Spans
 
-Hook: TypeAlias = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
+Edge: TypeAlias = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
 RIGHT = 1
-ROOT: Hook = RIGHT  # the root is element 0, and has only right children
+ROOT: Edge = RIGHT  # the root is element 0, and has only right children
 
 
 class Fugue:
     """The tree of one sequence, with its indexes by position and by id.
 
     An edit takes O(log n), plus a step for each span of a concurrent insertion at the same place. A span takes about
-    230 B. The arithmetic on elements and hooks is written out, since a call would cost more than the arithmetic.
+    230 B. The arithmetic on elements and edges is written out, since a call would cost more than the arithmetic.
     An element is ``number << INDEX_BITS | actor`` (see ``author``), so adding ``ONE`` gives its actor's next element.
     """
 
@@ -42,7 +42,7 @@ class Fugue:
     def __init__(self) -> None:
         self.spans = Spans()
         self.authors: dict[int, Author] = {}  # by actor number
-        self.children_at: dict[Hook, Span | list[Span]] = {}  # one span, or sorted siblings
+        self.children_at: dict[Edge, Span | list[Span]] = {}  # one span, or sorted siblings
         # A span that has replaced its purged parent sorts among its new siblings by that parent's actor. This has that
         # actor, by the span's first element, unless it is the span's own.
         self.sorts_as: dict[Element, int] = {}
@@ -97,8 +97,8 @@ class Fugue:
 
     # -- inserting ---------------------------------------------------------------------------------------------------
 
-    def hook(self, index: int, skips_tombstones: bool) -> Hook:
-        """Choose the hook for an insertion at ``index``.
+    def edge(self, index: int, skips_tombstones: bool) -> Edge:
+        """Choose the edge for an insertion at ``index``.
 
         The new element becomes the right child of its left neighbour if that has none, and otherwise the left child of
         the next element. With ``skips_tombstones`` its parent is never a tombstone, so that those can be purged.
@@ -132,18 +132,18 @@ class Fugue:
             return visible.first << 1
         return right
 
-    def _has_visible_descendant(self, hook: Hook, tombstones: dict[Span, None]) -> bool:
-        """Whether the subtrees at ``hook`` extend beyond ``tombstones``, the spans up to the next visible one."""
-        while hook in self.children_at:
-            children = self.children_at[hook]
+    def _has_visible_descendant(self, edge: Edge, tombstones: dict[Span, None]) -> bool:
+        """Whether the subtrees at ``edge`` extend beyond ``tombstones``, the spans up to the next visible one."""
+        while edge in self.children_at:
+            children = self.children_at[edge]
             last: Any = children[-1] if type(children) is list else children
             if last not in tombstones:
                 return True
             last_element = last.first + (last.size - 1) * ONE
-            hook = last_element << 1 | RIGHT
+            edge = last_element << 1 | RIGHT
         return False
 
-    def insert(self, dot: Dot, content: Any, hook: Hook) -> None:
+    def insert(self, dot: Dot, content: Any, edge: Edge) -> None:
         """Insert the ``content`` of operation ``dot`` as a new span."""
         actor = dot & INDEX_MASK
         author = self.authors.get(actor)
@@ -151,7 +151,7 @@ class Fugue:
             author = self.authors[actor] = Author()
         size = len(content)
         number = author.record(dot >> INDEX_BITS, size)
-        self.attach(Span(number << INDEX_BITS | actor, size, content, hook), author)
+        self.attach(Span(number << INDEX_BITS | actor, size, content, edge), author)
 
     def extend_tail(self, author: Author, actor: int, seq: int, content: Any) -> bool:
         """Insert ``content`` to the right of the author's latest element, by extending its span.
@@ -178,33 +178,33 @@ class Fugue:
         return True
 
     def attach(self, new: Span, author: Author, index_among: Callable[[list[Span], Span], int] | None = None) -> None:
-        """Add a span to the tree at its hook, and to both indexes.
+        """Add a span to the tree at its edge, and to both indexes.
 
         ``index_among`` returns its position among its siblings. Without that, it must be its actor's newest span.
         """
-        hook = new.parent
+        edge = new.parent
         spans = self.spans
-        siblings = self.children_at.get(hook)
-        if siblings is None and hook != ROOT:
-            parent, offset = self.span(hook >> 1)
-            if hook & RIGHT:
+        siblings = self.children_at.get(edge)
+        if siblings is None and edge != ROOT:
+            parent, offset = self.span(edge >> 1)
+            if edge & RIGHT:
                 if offset + 1 == parent.size:
-                    self.authors[hook >> 1 & INDEX_MASK].tail = None
+                    self.authors[edge >> 1 & INDEX_MASK].tail = None
                 else:
                     siblings = self.split(parent, offset + 1)  # the rest of that span is a right child too
             elif offset:
                 parent = self.split(parent, offset)
         if siblings is None:
-            self.children_at[hook] = new
-            if hook == ROOT:
+            self.children_at[edge] = new
+            if edge == ROOT:
                 spans.insert_first(new)
-            elif hook & RIGHT:
+            elif edge & RIGHT:
                 spans.insert_after(parent, new)
             else:
                 spans.insert_before(parent, new)
         else:
             if type(siblings) is not list:
-                siblings = self.children_at[hook] = [siblings]  # type: ignore[list-item]
+                siblings = self.children_at[edge] = [siblings]  # type: ignore[list-item]
             at = index_among(siblings, new) if index_among else bisect_right(siblings, self.rank(new), key=self.rank)
             # It goes between whole subtrees. That is what keeps concurrent texts from interleaving.
             if at:
@@ -244,11 +244,11 @@ class Fugue:
     def split(self, span: Span, size: int) -> Span:
         """Cut ``span`` after ``size`` elements. Returns the right part."""
         first = span.first + (size << INDEX_BITS)
-        hook = (first - ONE) << 1 | RIGHT
+        edge = (first - ONE) << 1 | RIGHT
         content = span.content
         live = span.live
-        right = Span(first, span.size - size, content[size:] if live else None, hook, live)
-        self.children_at[hook] = right
+        right = Span(first, span.size - size, content[size:] if live else None, edge, live)
+        self.children_at[edge] = right
         self.spans.split(span, right, content[:size] if live else None)
         author = self.authors[first & INDEX_MASK]
         author.add(right)
@@ -324,10 +324,10 @@ class Fugue:
     def can_merge(self, left: Span, right: Span) -> bool:
         """Whether ``right`` continues ``left``, and no other span is attached between them."""
         last_element = left.first + (left.size - 1) * ONE
-        hook = last_element << 1 | RIGHT
+        edge = last_element << 1 | RIGHT
         return (
-            right.parent == hook
-            and self.children_at[hook] is right
+            right.parent == edge
+            and self.children_at[edge] is right
             and right.first << 1 not in self.children_at
             and right.first not in self.sorts_as
             and right.first == last_element + ONE
@@ -427,11 +427,11 @@ class Fugue:
         for span in self.spans:
             content = span.content[:] if span.live else None
             by_first[span.first] = Span(span.first, span.size, content, span.parent, span.live)
-        for hook, children in self.children_at.items():
+        for edge, children in self.children_at.items():
             if isinstance(children, list):
-                copy.children_at[hook] = [by_first[child.first] for child in children]
+                copy.children_at[edge] = [by_first[child.first] for child in children]
             else:
-                copy.children_at[hook] = by_first[children.first]
+                copy.children_at[edge] = by_first[children.first]
         spans = list(by_first.values())
         copy.spans = Spans(spans)
         for span in sorted(spans, key=first_of):
@@ -439,7 +439,7 @@ class Fugue:
         return copy
 
 
-def in_order(children_at: Mapping[Hook, Any]) -> list[Span]:
+def in_order(children_at: Mapping[Edge, Any]) -> list[Span]:
     """Return the spans that can be reached from the root, in document order. The tree is too deep for recursion."""
     spans: list[Span] = []
     top = children_at.get(ROOT, [])

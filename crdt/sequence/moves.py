@@ -23,7 +23,7 @@ from crdt.core.errors import InvalidBytes
 from crdt.core.path import OFFSET_MAX
 from crdt.sequence.author import Author, Element, Range
 from crdt.sequence.edits import DISTANCE_MAX, Insert, read_place
-from crdt.sequence.fugue import Hook
+from crdt.sequence.fugue import Edge
 from crdt.sequence.sequence import SequenceStore
 from crdt.sequence.spans import Span
 from crdt.sequence.union import align_purges, unite
@@ -84,7 +84,7 @@ class MovableStore(SequenceStore):
         # That move must still win against the same others, so this keeps its dot, by original.
         self.slotless: dict[Element, Dot] = {}
 
-    def move(self, dot: Dot, hook: Hook, original: Element, turn: int) -> None:
+    def move(self, dot: Dot, edge: Edge, original: Element, turn: int) -> None:
         """Insert the slot of operation ``dot``. Even a move that loses needs one, since it may get children."""
         actor = dot & INDEX_MASK
         author = self.authors.setdefault(actor, Author())
@@ -101,7 +101,7 @@ class MovableStore(SequenceStore):
                     content = [raw]
                 self.moved[original] = move
             self.slots[slot] = original
-        self.attach(Span(slot, 1, content, hook, content is not None), author)
+        self.attach(Span(slot, 1, content, edge, content is not None), author)
 
     def next_turn(self, original: Element) -> int:
         """Return the turn for a new move of this element."""

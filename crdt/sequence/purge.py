@@ -1,19 +1,19 @@
 """Discards the tombstones of a sequence, so that its size depends on its content and not on its history.
 
 A tombstone stays while a concurrent insertion may name it as its parent. After a ``Barrier``, a replica no longer
-chooses tombstones as parents (``Fugue.hook``). Once all replicas have answered it, their earlier insertions have
+chooses tombstones as parents (``Fugue.edge``). Once all replicas have answered it, their earlier insertions have
 arrived too (``engine.garbage``). So the tombstones from before the barrier will not be named again, and can be purged.
 
 The children of a purged element take its place in the tree, in their order. They then sort by the actor of that element
 (``Fugue.sorts_as``), so that a later sibling lands on the same side of them on all replicas, before or after the purge.
 The actor suffices as a key: a later sibling either has another actor, or is newer than all that this one put there.
 
-A writer that no replica knew of was not asked, and may have inserted at a purged element. Such a *stray* moves to the
+A writer that no replica knew of was not asked, and may have inserted at a purged element. Such an orphan moves to the
 root, whether it arrives before the purge or after it. It is misplaced, but equally so on all replicas. To recognise
-strays, a purge lists how much its author had seen of each actor that has children there.
+orphans, a purge lists how much its author had seen of each actor that has children there.
 
 A dishonest author may not have asked at all. So a purge removes all that it names, even visible elements. Two
-concurrent purges do not commute, since the first discards the elements by which the second would find its strays.
+concurrent purges do not commute, since the first discards the elements by which the second would find its orphans.
 Replicas that differ for that reason detect it by their fingerprints (``engine.fingerprint``).
 """
 
@@ -27,20 +27,20 @@ from crdt.core.causal import Needs, check_limits, read_limits
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from crdt.sequence.author import Author, Element, Range, first_of
 from crdt.sequence.edits import Erase, merge_adjacent
-from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook, in_order
+from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
 from crdt.sequence.spans import SPAN_LONG, Span, Spans
 
 RUNS_PER_SPAN = 10  # a span takes as much memory as this many runs of an ``Author``
 SMALL_RUNS = 10_000  # a sequence with no more memory than this many runs is renumbered at once, in about 10 ms
 
-IsStray: TypeAlias = Callable[[Span, bool], bool]  # receives a child, and whether it would sort by its own actor
+IsOrphan: TypeAlias = Callable[[Span, bool], bool]  # receives a child, and whether it would sort by its own actor
 
 
 class Purge(Erase):
     """Discard the elements in ``targets``.
 
     ``known`` has a sequence number for each actor with children of those elements: its latest insertion that the author
-    had seen. Any other child is a stray. ``read_limits`` decodes the list.
+    had seen. Any other child is an orphan. ``read_limits`` decodes the list.
     """
 
     shows: ClassVar[bool] = False
@@ -53,13 +53,13 @@ class Purge(Erase):
             store.names.skipped.add(author_name)  # it is forged: it claims to have seen its own future
             return not store.authors
 
-        def is_stray(span: Span, keeps_actor: bool) -> bool:
+        def is_orphan(span: Span, keeps_actor: bool) -> bool:
             actor, seq, _ = store.id_of(span.first)
             return seq > known.get(actor, 0)  # type: ignore[no-any-return]
 
         ranges = list(self.ranges(store, dot, refs))
         was_visible = [store.prepare_purge(actor, low, high) for actor, low, high in ranges]
-        if purge(store, ranges, is_stray):
+        if purge(store, ranges, is_orphan):
             store.displaced = dot >> INDEX_BITS
         if any(was_visible):
             store.names.unasked.add(author_name)
@@ -105,9 +105,9 @@ def known_children(store: Fugue, ranges: list[Range]) -> dict[int, int]:
     actors: dict[int, None] = {}
     for actor, low, high in ranges:
         for span, _, end in store.spans_among(actor, low, high):
-            for hook in _hooks_of(span):
-                if is_purged(hook >> 1):
-                    for child in _as_list(store.children_at.get(hook)):
+            for edge in _edges_of(span):
+                if is_purged(edge >> 1):
+                    for child in _as_list(store.children_at.get(edge)):
                         if not is_purged(child.first):
                             actors[child.first & INDEX_MASK] = None
             if end + 1 < (span.first >> INDEX_BITS) + span.size:
@@ -118,25 +118,25 @@ def known_children(store: Fugue, ranges: list[Range]) -> dict[int, int]:
 # -- applying it -----------------------------------------------------------------------------------------------------
 
 
-def purge(store: Fugue, ranges: Iterable[Range], is_stray: IsStray) -> bool:
-    """Discard the tombstones in ``ranges``. Returns whether a stray has moved to the root.
+def purge(store: Fugue, ranges: Iterable[Range], is_orphan: IsOrphan) -> bool:
+    """Discard the tombstones in ``ranges``. Returns whether an orphan has moved to the root.
 
-    It visits only the purged spans, their children and their siblings, unless there is a stray or it renumbers.
+    It visits only the purged spans, their children and their siblings, unless there is an orphan or it renumbers.
     """
     purged = _split_off_tombstones(store, ranges)
-    purged_hooks = {hook for span in purged for hook in _hooks_of(span)}
-    surviving_hooks = dict.fromkeys(span.parent for span in purged if span.parent not in purged_hooks)
-    strays: set[Span] = set()
-    for hook in surviving_hooks:
-        _promote_children(store, hook, purged, is_stray, strays)
+    purged_edges = {edge for span in purged for edge in _edges_of(span)}
+    surviving_edges = dict.fromkeys(span.parent for span in purged if span.parent not in purged_edges)
+    orphans: set[Span] = set()
+    for edge in surviving_edges:
+        _lift_children(store, edge, purged, is_orphan, orphans)
     store.on_purged(map(_range_of, purged))
     for span in purged:
         _drop(store, span)
-    if strays:
-        _move_to_root(store, [span for span in store.spans if span in strays])
+    if orphans:
+        _move_to_root(store, [span for span in store.spans if span in orphans])
     if purged and is_worth_renumbering(store):
         renumber(store)
-    return bool(strays)
+    return bool(orphans)
 
 
 def _split_off_tombstones(store: Fugue, ranges: Iterable[Range]) -> dict[Span, None]:
@@ -155,10 +155,10 @@ def _split_off_tombstones(store: Fugue, ranges: Iterable[Range]) -> dict[Span, N
     return spans
 
 
-def _promote_children(store: Fugue, hook: Hook, purged: dict[Span, None], is_stray: IsStray, strays: set[Span]) -> None:
-    """Replace each purged span at ``hook`` by its nearest surviving descendants. Strays go to ``strays`` instead."""
+def _lift_children(store: Fugue, edge: Edge, purged: dict[Span, None], is_orphan: IsOrphan, orphans: set[Span]) -> None:
+    """Replace each purged span at ``edge`` by its nearest surviving descendants. Add any orphans to ``orphans``."""
     siblings: list[Span] = []
-    for top in _as_list(store.children_at.pop(hook)):
+    for top in _as_list(store.children_at.pop(edge)):
         if top not in purged:
             siblings.append(top)
             continue
@@ -167,20 +167,20 @@ def _promote_children(store: Fugue, hook: Hook, purged: dict[Span, None], is_str
         while stack:
             span = stack.pop()
             if span in purged:
-                for side in reversed(_hooks_of(span)):
+                for side in reversed(_edges_of(span)):
                     stack += reversed(_as_list(store.children_at.pop(side, None)))
                 continue
             store.sorts_as.pop(span.first, None)
             keeps_actor = actor == span.first & INDEX_MASK
-            if is_stray(span, keeps_actor):
-                strays.add(span)
+            if is_orphan(span, keeps_actor):
+                orphans.add(span)
                 continue
             if not keeps_actor:
                 store.sorts_as[span.first] = actor
-            span.parent = hook
+            span.parent = edge
             siblings.append(span)
     if siblings:
-        store.children_at[hook] = siblings if len(siblings) > 1 else siblings[0]
+        store.children_at[edge] = siblings if len(siblings) > 1 else siblings[0]
 
 
 def _drop(store: Fugue, span: Span) -> None:
@@ -194,11 +194,11 @@ def _drop(store: Fugue, span: Span) -> None:
         del store.authors[actor]
 
 
-def _move_to_root(store: Fugue, strays: list[Span]) -> None:
-    """Attach the strays to the root, sorted by ``seniority``, and rebuild the index by position."""
+def _move_to_root(store: Fugue, orphans: list[Span]) -> None:
+    """Attach the orphans to the root, sorted by ``seniority``, and rebuild the index by position."""
     siblings = _as_list(store.children_at.get(ROOT))
     keys = sorted(map(store.seniority, siblings))
-    for span in strays:
+    for span in orphans:
         span.parent = ROOT
         key = store.seniority(span)
         at = bisect_left(keys, key)
@@ -213,8 +213,8 @@ def _range_of(span: Span) -> Range:
     return span.first & INDEX_MASK, low, low + span.size - 1
 
 
-def _hooks_of(span: Span) -> tuple[Hook, Hook]:
-    """Return the hooks of the span's left and right children."""
+def _edges_of(span: Span) -> tuple[Edge, Edge]:
+    """Return the edges of the span's left and right children."""
     last_element = span.first + (span.size - 1) * ONE
     return span.first << 1, last_element << 1 | RIGHT
 
@@ -252,13 +252,13 @@ def renumber(store: Fugue) -> None:
     """
     spans = list(store.spans)
     translate = _rebuild_authors(store)
-    by_hook: dict[Hook, list[Span]] = {}
+    by_edge: dict[Edge, list[Span]] = {}
     for span in spans:
         span.first = translate(span.first)
         if span.parent != ROOT:
             span.parent = translate(span.parent >> 1) << 1 | span.parent & RIGHT
-        by_hook.setdefault(span.parent, []).append(span)
-    store.children_at = {hook: siblings[0] if len(siblings) == 1 else siblings for hook, siblings in by_hook.items()}
+        by_edge.setdefault(span.parent, []).append(span)
+    store.children_at = {edge: siblings[0] if len(siblings) == 1 else siblings for edge, siblings in by_edge.items()}
     store.sorts_as = {translate(first): actor for first, actor in store.sorts_as.items()}
     store.on_renumbered(translate)
     store.spans = Spans(_merge_spans(store, spans))

@@ -36,7 +36,7 @@ class SequenceStore(Fugue, Store):
 
     def __init__(self) -> None:
         super().__init__()
-        self.displaced = 0  # the sequence number of the last purge that has moved strays, and so needs an event
+        self.displaced = 0  # the sequence number of the last purge that has moved orphans, and so needs an event
 
     # -- reading -----------------------------------------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ class Span(msgspec.Struct, eq=False, gc=False):  # there are many, so the garbag
     first: int  # an ``Element``
     size: int
     content: Any  # a str or a list; None for tombstones
-    parent: int  # the ``Hook`` of the first element
+    parent: int  # the ``Edge`` of the first element
     live: bool = True  # false for tombstones
     leaf: int = 0  # the number of its leaf. A reference would form a cycle, which is never freed without the collector
 

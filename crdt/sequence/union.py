@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from crdt.core.causal import Clock
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from crdt.sequence.author import Author, Element, Range, first_of
-from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook
+from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
 from crdt.sequence.purge import finish_renumbering, purge
 from crdt.sequence.spans import Span
 
@@ -64,10 +64,11 @@ def _count_in(clock: Clock, actor: int) -> int:
 def _repeat_purge(store: Fugue, ranges: list[Range], model: Fugue, model_clock: Clock) -> None:
     """Purge ``ranges`` from ``store``, as ``model``, the other side of the join, has done.
 
-    A surviving child moves to the root as a stray (see ``purge``) if ``model`` has not seen it, or has moved it there.
+    A surviving child moves to the root as an orphan (see ``purge``) if ``model`` has not seen it, or has moved it
+    there.
     """
 
-    def is_stray(span: Span, keeps_actor: bool) -> bool:
+    def is_orphan(span: Span, keeps_actor: bool) -> bool:
         actor, seq, offset = store.id_of(span.first)
         if seq > _count_in(model_clock, actor):
             return True
@@ -79,7 +80,7 @@ def _repeat_purge(store: Fugue, ranges: list[Range], model: Fugue, model_clock: 
 
     for actor, low, high in ranges:
         store.prepare_purge(actor, low, high)
-    purge(store, ranges, is_stray)
+    purge(store, ranges, is_orphan)
     finish_renumbering(store)
 
 
@@ -197,7 +198,7 @@ def unite(mine: Fugue, other: Fugue) -> bool:
             own.tail = None
             mine.authors[actor] = own
 
-    orders: dict[Hook, SiblingOrder] = {}
+    orders: dict[Edge, SiblingOrder] = {}
 
     def index_among(siblings: list[Span], new: Span) -> int:
         if new.parent not in orders:
@@ -247,7 +248,7 @@ def _parents_first(by_actor: dict[int, list[Span]]) -> Iterator[Span]:
 
 
 class SiblingOrder:
-    """Merges the other side's siblings at one hook into ours.
+    """Merges the other side's siblings at one edge into ours.
 
     After a purge, siblings of equal rank can be in an order that no key gives, so the other side's order is kept. There
     may be thousands. They usually arrive in that order, and then each search continues where the last one ended.

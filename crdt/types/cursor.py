@@ -77,7 +77,7 @@ class SequenceHandle(Container):
         author = store.authors.get(doc.index)
         if author is not None and store.spans.is_end_of(author.tail, index):
             return doc.upcoming - author.last  # right after this actor's latest element, as when typing
-        return write_place(store, store.hook(index, doc.forgets), doc)
+        return write_place(store, store.edge(index, doc.forgets), doc)
 
     def _checked(self, index: int) -> int:
         """Return ``index`` counted from the start. Raises ``IndexError``."""
