@@ -64,8 +64,7 @@ def _count_in(clock: Clock, actor: int) -> int:
 def _repeat_purge(store: Fugue, ranges: list[Range], model: Fugue, model_clock: Clock) -> None:
     """Purge ``ranges`` from ``store``, as ``model``, the other side of the join, has done.
 
-    A surviving child moves to the root as an orphan (see ``purge``) if ``model`` has not seen it, or has moved it
-    there.
+    A surviving child moves to the root as an orphan (see ``purge``) if ``model`` has not seen it, or has moved it.
     """
 
     def is_orphan(span: Span, keeps_actor: bool) -> bool:

@@ -27,37 +27,37 @@ def probe(link: EstablishedLink, number: int) -> None:
 
 
 class ArrivalCheck:
-    """Each lane of each link has a *goal*: the bytes that it had sent when it was first found empty.
+    """Each lane of each link has a target: the bytes that it had sent when it was first found empty.
 
     Later frames do not count. A node relays for others until its end, so they would keep the check from ending.
     """
 
     def __init__(self) -> None:
-        self._goals: dict[EstablishedLink, dict[Lane, int]] = {}  # closed links stay, since they may have lost frames
+        self._targets: dict[EstablishedLink, dict[Lane, int]] = {}  # closed links stay, since they may have lost frames
         self._numbers = count(FIRST_NUMBER)
 
     def ask(self, links: Iterable[EstablishedLink]) -> None:
-        """Set the goals of the lanes that are empty now, and probe behind them unless that was done already."""
+        """Set the targets of the lanes that are empty now, and probe behind them unless that was done already."""
         for link in links:
-            goals = self._goals.setdefault(link, {})
+            targets = self._targets.setdefault(link, {})
             sent = link.sent
             for lane in DATA_LANES:
                 if not link.queued(lane):
-                    goals.setdefault(lane, sent[lane])
-            if any(goal > link.probed[lane] for lane, goal in goals.items()):
+                    targets.setdefault(lane, sent[lane])
+            if any(target > link.probed[lane] for lane, target in targets.items()):
                 probe(link, next(self._numbers))
 
     def include_more(self, lane: Lane) -> None:
-        """Let the next ``ask`` set new goals for ``lane``."""
-        for link, goals in self._goals.items():
+        """Let the next ``ask`` set new targets for ``lane``."""
+        for link, targets in self._targets.items():
             if not link.end_cause:
-                goals.pop(lane, None)
+                targets.pop(lane, None)
 
     def unconfirmed(self, lanes: Collection[Lane]) -> list[EstablishedLink]:
         """Return the links on which frames of ``lanes`` may not have arrived."""
         return [
             link
-            for link, goals in self._goals.items()
+            for link, targets in self._targets.items()
             if link.end_cause not in SETTLED
-            and any(lane not in goals or link.confirmed[lane] < goals[lane] for lane in lanes)
+            and any(lane not in targets or link.confirmed[lane] < targets[lane] for lane in lanes)
         ]

@@ -2,7 +2,7 @@
 
 A bounded counter stays at or above zero because each writer may subtract only its own share, its *rights*. They belong
 to an *actor*, the name of a writer's log. The log of a node without a disk ends with its process, so no node could
-spend its rights afterwards. An *heir* is a present member that may write to the space, and so can take them.
+spend its rights afterwards. A successor is a present member that may write to the space, and so can take them.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from mesh.transport.identity import NodeId
 
 # The request names a stream. The answer is the member's actor there, None if it has none yet, or "" to decline.
 ACTOR = "mesh/actor"
-ASK_S = 2.0  # the time that one heir gets to answer before the next is asked; a guess
-AGAIN_S = 0.05  # the pause before an heir that lacks the space is asked again
+ASK_S = 2.0  # the time that one successor gets to answer before the next is asked; a guess
+AGAIN_S = 0.05  # the pause before a successor that lacks the space is asked again
 
 
 class Escrow:
@@ -48,29 +48,29 @@ class Escrow:
     async def hand_over(self, deadline: float) -> None:
         self._is_ending = not self._context.peers[self._context.id].has_disk
         for replica in self.at_risk():
-            heirs = self._spaces.writers.heirs(replica)
-            for heir in heirs:
+            successors = self._spaces.writers.successors(replica)
+            for successor in successors:
                 with contextlib.suppress(MeshError, CrdtError):  # the next one is tried
-                    await self._transfer(replica, heir, deadline)
+                    await self._transfer(replica, successor, deadline)
                 if not replica.doc.held_counters():
                     break
-            if heirs and replica.doc.held_counters():
+            if successors and replica.doc.held_counters():
                 self._context.left_behind.append(
                     f"no member took its rights in the bounded counters of the space {replica.title!r}: it has no "
                     "disk, so they are lost. Call transfer() before the stop, or give it a data directory"
                 )
 
-    async def _transfer(self, replica: Replica, heir: NodeId, deadline: float) -> None:
-        actor = await self._ask(heir, replica.name, min(deadline, self._context.clock() + ASK_S))
+    async def _transfer(self, replica: Replica, successor: NodeId, deadline: float) -> None:
+        actor = await self._ask(successor, replica.name, min(deadline, self._context.clock() + ASK_S))
         if actor is not None:
             with replica.writer.resumed():
                 for counter in replica.doc.held_counters():
                     counter.transfer(counter.rights, actor)
 
-    async def _ask(self, heir: NodeId, stream: str, deadline: float) -> str | None:
-        """Return the actor of ``heir``. The request can overtake the first frame of a new space, so it is repeated."""
+    async def _ask(self, successor: NodeId, stream: str, deadline: float) -> str | None:
+        """Return the actor of ``successor``. The request can overtake a new space's first frame, so it is repeated."""
         while (timeout := deadline - self._context.clock()) > 0:
-            actor = await self._context.request(heir, ACTOR, stream, timeout=timeout)
+            actor = await self._context.request(successor, ACTOR, stream, timeout=timeout)
             if isinstance(actor, str):
                 return actor or None
             await asyncio.sleep(AGAIN_S)

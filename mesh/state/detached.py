@@ -26,7 +26,7 @@ from crdt.engine.paging import Maps, blocks_in, maps_in, tables_in
 from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.volume import directory_of
-from mesh.state.replica.compaction.base import end_loan
+from mesh.state.replica.compaction.base import unpin_blocks
 from mesh.state.replica.model.bundle import BundleWriter
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, KeyRange, Storage, StorageFault, Thread
@@ -55,7 +55,7 @@ _STOPPED: weakref.WeakValueDictionary[tuple[int, int], _StoppedDirectory] = weak
 
 
 @dataclass(eq=False)
-class _Loan:
+class _Pin:
     replica: Replica
     maps: Maps
     until_ns: int
@@ -68,7 +68,7 @@ class Detachment:
         self._services = services
         self._replicas = replicas
         self._directory = directory_of(services.storage)
-        self._loans: list[_Loan] = []  # the blocks that forked children read, oldest first
+        self._pins: list[_Pin] = []  # the blocks that forked children read, oldest first
         if self._directory is not None:
             _RUNNING.add(self)
 
@@ -121,22 +121,22 @@ class Detachment:
         self.load_smallest(replicas)
         until_ns = self._services.env.mono() + LENT_NS
         for replica in replicas:
-            earlier = [loan for loan in self._loans if loan.replica is replica]
+            earlier = [pin for pin in self._pins if pin.replica is replica]
             maps = maps_in(replica.doc)
             if earlier and earlier[-1].maps == maps:
                 earlier[-1].until_ns = until_ns
             elif maps and len(earlier) < LOANS_MAX:
-                replica.state.base.blocks.lend(maps)
-                self._loans.append(_Loan(replica, maps, until_ns))
+                replica.state.base.blocks.pin(maps)
+                self._pins.append(_Pin(replica, maps, until_ns))
 
-    def end_loans(self, *, is_full: bool = False) -> None:
+    def end_pins(self, *, is_full: bool = False) -> None:
         """Release the blocks of earlier forks, or all of them if the volume ``is_full``."""
-        ended = [loan for loan in self._loans if is_full or loan.until_ns <= self._services.env.mono()]
-        for loan in ended:  # first, since the work below may call this again
-            self._loans.remove(loan)
-        for loan in ended:
-            if not loan.replica.writer.is_closed:
-                loan.replica.perform(end_loan(loan.replica.state, loan.maps))
+        ended = [pin for pin in self._pins if is_full or pin.until_ns <= self._services.env.mono()]
+        for pin in ended:  # first, since the work below may call this again
+            self._pins.remove(pin)
+        for pin in ended:
+            if not pin.replica.writer.is_closed:
+                pin.replica.perform(unpin_blocks(pin.replica.state, pin.maps))
 
     def in_child(self) -> None:
         """Stop using the connections of the parent. SQLite forbids that, and a query could damage an index."""

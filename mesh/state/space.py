@@ -23,7 +23,7 @@ from mesh.base.errors import TransactionSpansAwait
 from mesh.base.own_loop import running_task
 from mesh.state.listener import Listener, ValueChange
 from mesh.state.members.quorum import Level
-from mesh.state.replica.compaction.base import end_loan
+from mesh.state.replica.compaction.base import unpin_blocks
 from mesh.state.replica.logs.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
@@ -434,12 +434,12 @@ class Space(Objects):
         copy = Document(self._doc.actor, keep_history=False)
         frozen_copy(self._doc, copy)
         maps = maps_in(copy)
-        replica.state.base.blocks.lend(maps)
+        replica.state.base.blocks.pin(maps)
         try:
             yield copy
         finally:
             if not replica.writer.is_closed:
-                replica.perform(end_loan(replica.state, maps))
+                replica.perform(unpin_blocks(replica.state, maps))
 
     def _watch_table(self, key: str, convert: Callable[[PlainChange], T]) -> PlainWatch[T]:
         """Watch a table whose model this node does not have."""

@@ -600,7 +600,7 @@ class Spaces:
             self.confirmations.on_durable(replica.logs[origin] for origin in origins if origin in replica.logs)
         self._upkeep.maybe_compact(replica)
         self.logs.check_size(replica)
-        self._detachment.end_loans()
+        self._detachment.end_pins()
         if stream == DECISIONS:
             self._decisions.apply_new()
 
@@ -611,7 +611,7 @@ class Spaces:
 
     def _on_volume_full(self) -> None:
         self._decisions.apply_new()  # another member's drop cannot be stored until acting on it has freed space
-        self._detachment.end_loans(is_full=True)
+        self._detachment.end_pins(is_full=True)
         for replica in list(self._replicas.values()):
             replica.perform(shrink(replica.state))
 

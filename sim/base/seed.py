@@ -67,7 +67,7 @@ class Seed:
 class Source:
     """A small random generator for one cause of events, such as a process or a network path.
 
-    Events that are due at the same time run in the order of their *ties*, which they draw from their source. The
+    Events that are due at the same time run in the order of their tie-breakers, which they draw from their source. The
     numbers of one source do not depend on other sources, or on how often asyncio steps a task.
     """
 

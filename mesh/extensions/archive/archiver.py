@@ -125,7 +125,7 @@ class Archiver:
         await hand_over(self._context, self, deadline)
 
     async def move(self) -> Round:
-        """Try one set of heirs. The archive counts as one item."""
+        """Try one set of successors. The archive counts as one item."""
         try:
             await self._flush()
             if self.database is not None and not self._has_tried_database:

@@ -41,10 +41,10 @@ class HandOver:
 
     def __init__(self, context: Context, local: LocalArchive, collector: Collector) -> None:
         self._context, self._local, self._collector = context, local, collector
-        self._failed: set[NodeId] = set()  # heirs that did not take a page
+        self._failed: set[NodeId] = set()  # successors that did not take a page
 
     async def give(self) -> bool:
-        """Offer the items to the best heirs. Return whether others should be tried. Raises ``StorageFault``."""
+        """Offer the items to the best successors. Return whether others should be tried. Raises ``StorageFault``."""
         staying = await self._staying() if self._local.exists else []
         if not staying:
             return False
@@ -65,7 +65,7 @@ class HandOver:
         return placement.successors(peers[self._context.id], peers.values(), keeps_original=True)
 
     async def _staying(self) -> list[NodeId]:
-        """The best heirs come first: those with a disk, and among them those that may see the most."""
+        """The best successors come first: those with a disk, and among them those that may see the most."""
         context = self._context
 
         async def stays(peer: Peer) -> bool:
@@ -78,26 +78,26 @@ class HandOver:
         return [each.id for each, does in zip(peers, await asyncio.gather(*map(stays, peers)), strict=True) if does]
 
     async def _offer_all(self, staying: list[NodeId]) -> set[NodeId]:
-        """Returns the heirs that did not take a page."""
-        marks, heirs = {bytes(each)[:HOLDER_BYTES] for each in staying}, staying[:COPIES]
+        """Returns the successors that did not take a page."""
+        holder_ids, successors = {bytes(each)[:HOLDER_BYTES] for each in staying}, staying[:COPIES]
         unsafe = {
             each
             for each in await self._local.holders()
-            if sum(each[at : at + HOLDER_BYTES] in marks for at in range(0, len(each), HOLDER_BYTES)) < COPIES
+            if sum(each[at : at + HOLDER_BYTES] in holder_ids for at in range(0, len(each), HOLDER_BYTES)) < COPIES
         }
         before_seq = self._local.last_seq + 1
         while unsafe and (listed := await self._local.listed(before_seq, STATEMENT_IDS)):
             before_seq = listed[-1][0]
             if versions := {row_id: version for _, row_id, version, holders in listed if holders in unsafe}:
-                offer = encode(Offer(versions, holders_of(map(bytes, heirs))))
-                taken = await asyncio.gather(*(self._offer(each, offer) for each in heirs))
+                offer = encode(Offer(versions, holders_of(map(bytes, successors))))
+                taken = await asyncio.gather(*(self._offer(each, offer) for each in successors))
                 if not all(taken):
-                    return {each for each, has_taken in zip(heirs, taken, strict=True) if not has_taken}
+                    return {each for each, has_taken in zip(successors, taken, strict=True) if not has_taken}
         return set()
 
-    async def _offer(self, heir: NodeId, offer: bytes) -> bool:
+    async def _offer(self, successor: NodeId, offer: bytes) -> bool:
         with suppress(MeshError):
-            return await self._context.query(heir, OFFER, offer, timeout=OFFER_S) is True
+            return await self._context.query(successor, OFFER, offer, timeout=OFFER_S) is True
         return False
 
     async def take(self, sender: NodeId, body: bytes) -> None:

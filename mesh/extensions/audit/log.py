@@ -18,8 +18,8 @@ TABLE = "audit"
 STATE = b"state"
 ENTRY = b"e"
 END = b"f"
-MARK = b"m"  # the keys from here to ``MARKS_END`` name what is recorded only once
-MARKS_END = b"n"
+DEDUP = b"m"  # the keys from here to ``DEDUP_END`` name what is recorded only once
+DEDUP_END = b"n"
 BATCH_S = 0.2  # entries wait this long for others, to share two signatures and a commit; a crash loses them
 SUMMARY_S = 60.0  # between two entries that count what was left out
 PENDING_MAX = 10_000  # entries that wait for the disk; further ones are only counted
@@ -46,7 +46,7 @@ class AuditLog:
         self._table = context.disk.table(TABLE)
         self.has_grown = asyncio.Event()  # set when ``head`` advances; ``Sharing`` clears it
         self.pending: list[tuple[int, str, Fields]] = []
-        self._marks: list[bytes] = []  # of the pending entries
+        self._dedup_keys: list[bytes] = []  # of the pending entries
         self._omitted = Counter[str]()
         self._batch: Timer | None = None
         self._summary: Timer | None = None
@@ -70,18 +70,18 @@ class AuditLog:
             self.add("audit.recovered", {"last": last})
         return Head.sign(self._context.identity, 1, last, hash), size
 
-    def add(self, event: str, fields: dict[str, object], mark: bytes = b"") -> None:
-        """Append an entry soon. Empty fields are left out, and long texts are truncated. ``mark`` is stored with it."""
+    def add(self, event: str, fields: dict[str, object], dedup_key: bytes = b"") -> None:
+        """Append an entry soon. Empty fields are omitted, and long texts truncated. ``dedup_key`` is stored with it."""
         if len(self.pending) >= PENDING_MAX:
             self.omit(event)
         else:
             self._queue(event, {key: _plain(value) for key, value in fields.items() if value not in (None, "")})
-            if mark:
-                self._marks.append(mark)
+            if dedup_key:
+                self._dedup_keys.append(dedup_key)
 
-    def marks(self) -> set[bytes]:
+    def dedup_keys(self) -> set[bytes]:
         """Those of all entries that have reached the disk, also of removed ones."""
-        return {key.removeprefix(MARK) for key, _ in self._table.scan(MARK, MARKS_END)}
+        return {key.removeprefix(DEDUP) for key, _ in self._table.scan(DEDUP, DEDUP_END)}
 
     def _queue(self, event: str, fields: Fields) -> None:
         self.pending.append((max(0, self._context.now_ms()), event, fields))
@@ -119,8 +119,8 @@ class AuditLog:
         entries = sign_batch(identity, self._written, events)
         puts = [(key_of(each.seq), encode(each)) for each in entries]
         self._size += sum(len(line) for _, line in puts)
-        puts += [(MARK + each, b"") for each in self._marks]
-        self._marks.clear()
+        puts += [(DEDUP + each, b"") for each in self._dedup_keys]
+        self._dedup_keys.clear()
         first = self._trim()
         deletes = [(ENTRY, key_of(first))] if first > self._written.first else []
         head = self._written = Head.sign(identity, first, entries[-1].seq, entries[-1].hash)

@@ -36,7 +36,7 @@ class Recorder:
         self._ends = [context.observe(self._on_event)]
         context.dangers.record = self._on_danger
         if (admission := context.rights.admission) is not None:
-            recorded = log.marks()
+            recorded = log.dedup_keys()
             new = (each for each in admission.trust.held.values() if _mark(each) not in recorded)
             self._on_statements(sorted(new, key=lambda each: each.order))
             self._ends.append(admission.trust.on_change.add(self._on_statements))
@@ -131,7 +131,7 @@ class Recorder:
 
 
 def _mark(signed: Signed) -> bytes:
-    """A member can replace its acceptance at will, so all versions of one share a mark."""
+    """A member can replace its acceptance at will, so all versions of one share a deduplication key."""
     return signed.signer + it.key if isinstance(it := signed.statement, statements.Acceptance) else signed.id
 
 

@@ -47,7 +47,7 @@ AGAIN_S = 0.05  # a caller that waits for units looks again after this long, dou
 AGAIN_MAX_S = 2.0
 RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
 HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
-HEIR_S = 2.0  # for one member to take the rights: three commits and two round trips
+SUCCESSOR_S = 2.0  # for one member to take the rights: three commits and two round trips
 HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
 FOREVER_NS = 1 << 62
 
@@ -301,10 +301,10 @@ class Quota:
         """The rights that a hand-over can move: all but those of running ``hold()`` blocks."""
         return max(0, self.ledger.counter.rights - self._usage.held)
 
-    def release(self, heir: str) -> None:
-        """Transfer the movable rights to the actor ``heir``, which counts those that are not free as used."""
+    def release(self, successor: str) -> None:
+        """Transfer the movable rights to the actor ``successor``, which counts those that are not free as used."""
         if units := min(self.movable, UNITS_MAX):
-            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), heir)
+            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), successor)
 
     # -- keeping the accounts ----------------------------------------------------------------------------------------
 
@@ -359,8 +359,8 @@ class Quota:
 class HandOver:
     """Moves the rights of a node that stops to a member that stays. ``quotas`` lists all quotas of the mesh.
 
-    The stopping node sends ``INHERIT``. The heir fetches the rights with ``RELEASE``, and answers when they are on its
-    disk. So the heir knows that rights are in flight. If it begins to stop meanwhile, it waits and passes them on.
+    The stopping node sends ``INHERIT``. The successor fetches the rights with ``RELEASE``, and answers when they are on
+    its disk. So it knows that rights are in flight. If it begins to stop meanwhile, it waits and passes them on.
     """
 
     def __init__(self, context: Context, quotas: Callable[[], list[Quota]]) -> None:
@@ -368,7 +368,7 @@ class HandOver:
         self._quotas = quotas
         self._space = context.space(SPACE)
         self._incoming = 0
-        self._failed: set[NodeId] = set()  # heirs that did not take the rights
+        self._failed: set[NodeId] = set()  # successors that did not take the rights
         self._holds_end = 0.0
         self.has_begun = False
 
@@ -391,14 +391,14 @@ class HandOver:
         await hand_over(self._context, self, min(deadline, now + HAND_OVER_S))
 
     async def move(self) -> Round:
-        """Offer the rights to one heir, or wait for those that are about to become movable."""
-        heirs = [heir for heir in self._successors() if heir not in self._failed]
-        if not heirs:
+        """Offer the rights to one successor, or wait for those that are about to become movable."""
+        successors = [successor for successor in self._successors() if successor not in self._failed]
+        if not successors:
             return Round(0)
         quotas = self._settled()
         if movable := [quota for quota in quotas if quota.movable]:
-            if not await self._offer(heirs[0]):
-                self._failed.add(heirs[0])
+            if not await self._offer(successors[0]):
+                self._failed.add(successors[0])
             return Round(len(movable))
         awaited = self._incoming + sum(quota.reclaimer.is_running for quota in quotas)
         if self._context.clock() < self._holds_end:
@@ -434,16 +434,16 @@ class HandOver:
         peers = self._context.peers
         return [peer.id for peer in placement.successors(peers[self._context.id], peers.values())]
 
-    async def _offer(self, heir: NodeId) -> bool:
-        """Whether ``heir`` took the rights."""
+    async def _offer(self, successor: NodeId) -> bool:
+        """Whether ``successor`` took the rights."""
         with suppress(MeshError):
-            return bool(await self._context.request(heir, INHERIT, None, timeout=HEIR_S))
+            return bool(await self._context.request(successor, INHERIT, None, timeout=SUCCESSOR_S))
         return False
 
-    async def release(self, heir: str) -> dict[str, int]:
-        """Transfer what is movable to the actor ``heir``. Returns the clock that includes the transfers."""
+    async def release(self, successor: str) -> dict[str, int]:
+        """Transfer what is movable to the actor ``successor``. Returns the clock that includes the transfers."""
         for each in self._settled():
-            each.release(heir)
+            each.release(successor)
         actor = self._space.actor
         clock = {actor: self._space.clock.get(actor, 0)}
         await self._space.flush()
@@ -453,10 +453,10 @@ class HandOver:
         """Fetch the rights of ``sender``. Raises ``MeshError`` and ``TimeoutError``."""
         self._settled()  # a quota that is first opened after they arrived would count them as used before the start
         with self.expecting_rights():
-            async with asyncio.timeout(HEIR_S):
+            async with asyncio.timeout(SUCCESSOR_S):
                 # A node that cannot write could not pass the rights on. Only a real write shows a full disk.
                 await self._context.store(SPACE).put("inherited_ms", self._context.now_ms())
-                clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
+                clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=SUCCESSOR_S)
                 if not clock:
                     raise TimeoutError
                 await until(lambda: covers(self._space, clock))

@@ -4,7 +4,7 @@ A handler's writes to this node's spaces since its last await (up to 255 changes
 record that the message was handled. So these writes take effect exactly once. Other effects may be repeated: if the
 node crashes in the few milliseconds before that commit, the message is delivered again with the same ``id``.
 
-A sender draws a random *life* at each start, and numbers its messages within it (``message.py``).
+A sender draws a session id (``life``) at each start, and numbers its messages within it (``message.py``).
 Messages are handled in order, so the last number of each life is enough to recognise duplicates.
 A round is one pass of the sender through its unacknowledged messages. A refusal starts a new one (``outbox.py``).
 """

@@ -7,7 +7,7 @@
 
 The inbox writes its two rows alternately, so that a torn write leaves the previous number intact.
 
-A *life* is 8 random bytes that the sender draws at each start, and numbers rise within a life. So (sender, life,
+A life is a session id: 8 random bytes that the sender draws at each start. Numbers rise within it. So (sender, life,
 number) never identifies two messages, even if the sender is restored from an old backup.
 
 """

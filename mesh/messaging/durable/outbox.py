@@ -1,6 +1,6 @@
 """Sends durable messages: stores them on disk, and repeats them until they are handled or expire.
 
-A *life* is the random id of one start of the sender (``message.py``).
+A life is the sender's session id, which is new at each start (``message.py``).
 
 The messages to one receiver are handled strictly in order, so a message whose handler fails blocks the later ones until
 it succeeds or becomes a dead letter. The protocol is go-back-N: a window of messages is in flight, and receipts are

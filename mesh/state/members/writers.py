@@ -78,7 +78,7 @@ class Writers:
         self._timer = None
         own_rank = (not self._services.has_disk, self._services.identity.id)
         for replica in list(self._replicas.values()):
-            if all(own_rank < self._rank(node) for node in self.heirs(replica)):
+            if all(own_rank < self._rank(node) for node in self.successors(replica)):
                 self._close_logs(replica)
 
     def _close_logs(self, replica: Replica) -> None:
@@ -89,7 +89,7 @@ class Writers:
         with replica.writer.resumed():
             retirement.close(state, logs)
 
-    def heirs(self, replica: Replica) -> list[NodeId]:
+    def successors(self, replica: Replica) -> list[NodeId]:
         """Return the other present members that may write to a space, those with a disk first."""
         present = filter(self._quorum.is_present, self._holders(replica.name))
         return sorted((node for node in present if self._writes(node, replica)), key=self._rank)
@@ -122,7 +122,7 @@ class Writers:
         if origin.node in self._left or self._decisions.is_retired(origin.node):
             return False
         # Only a side with a disk stops waiting at once, or both sides of a partition would collect the same garbage.
-        if is_visitor(actor) and (self._services.has_disk or any(map(self._quorum.has_disk, self.heirs(replica)))):
+        if is_visitor(actor) and (self._services.has_disk or any(map(self._quorum.has_disk, self.successors(replica)))):
             return False
         return self._absences.lease_left_s(origin.node) > 0
 

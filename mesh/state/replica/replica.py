@@ -77,8 +77,8 @@ class Replica:
     """
 
     __slots__ = (  # the dict lets the simulator replace methods to inject faults
-        "__dict__", "_compacted_ns", "_estimated_ns", "_is_new", "_is_retry_due", "_loose", "_migration_due_ns",
-        "_resumed_ns", "_skipped", "_stalled", "_to_retry", "_unswept", "doc", "early", "indexes", "logs", "name",
+        "__dict__", "_compacted_ns", "_estimated_ns", "_is_new", "_is_retry_due", "_migration_due_ns", "_resumed_ns",
+        "_skipped", "_stalled", "_to_retry", "_unapplied", "_unswept", "doc", "early", "indexes", "logs", "name",
         "owner", "services", "state", "title", "watches", "writer",
     )  # fmt: skip
 
@@ -106,7 +106,7 @@ class Replica:
         self._skipped: set[str] = set()  # actors that were reported for a forged purge
 
         # What ``load`` has found, for ``activate``.
-        self._loose: list[SignedFrame] = []  # stored frames that could not be applied
+        self._unapplied: list[SignedFrame] = []  # stored frames that could not be applied
         self._unswept: dict[Origin, None] = {}  # logs with frames below their floors
         self._is_new = False  # the disk names no own log in this space
 
@@ -133,7 +133,7 @@ class Replica:
         for origin, stub in compacted.stubs.items():
             state.add_log(origin, Head(stub.last, stub.digest), stub.stub())
         state.pruned = compacted.pruned
-        chained, loose, self._unswept = state.read_frames()
+        chained, unapplied, self._unswept = state.read_frames()
         found = state.disk.get(records.OWN, self.state.key)
         self._is_new = found is None
         if found is not None and found[LOG_BYTES:] == self.services.restore_id:
@@ -150,7 +150,7 @@ class Replica:
             state.base.trunk_size = 0
             checkpoints.take_at(state, compacted)
         replay = Replay(self.doc, state.dropped)
-        self._loose = [*loose, *replay.run(chained, self._on_read)]
+        self._unapplied = [*unapplied, *replay.run(chained, self._on_read)]
         state.seqs = replay.seqs
         for origin, seq in replay.last_packed.items():
             self.logs[origin].last_packed = seq
@@ -167,19 +167,19 @@ class Replica:
 
     def activate(self) -> None:
         """Put the loaded replica to use, and start the repairs that it needs."""
-        loose = self._loose
+        unapplied = self._unapplied
         unswept = self._unswept
-        self._loose = []
+        self._unapplied = []
         self._unswept = {}
         self.doc.pager.cache = self.services.cache
         self.state.base.blocks.on_damage = self._on_damage
         self.perform(base.tidy(self.state, unswept))
         # Peers may have the frames that this disk has lost. To continue the log would fork it.
-        if not self._is_new and self._is_own_broken(loose):
+        if not self._is_new and self._is_own_broken(unapplied):
             self.perform(own_log.renew(self.state, "its tail on this disk is damaged"))
-        for frame in loose:
+        for frame in unapplied:
             self.offer(frame, None)
-        self.perform(rejected_writes.report_stuck(self.state, loose))
+        self.perform(rejected_writes.report_stuck(self.state, unapplied))
         self.perform(revocation.review(self.state))
 
     def _on_damage(self) -> None:
@@ -190,7 +190,7 @@ class Replica:
         if not self.writer.is_closed:
             self.perform(base.repair(self.state))
 
-    def _is_own_broken(self, loose: list[SignedFrame]) -> bool:
+    def _is_own_broken(self, unapplied: list[SignedFrame]) -> bool:
         """Whether this disk may have lost a part of the own log. An empty damaged key stands for a salvaged table."""
         mine = self.state.own.key
         damaged = any(
@@ -198,7 +198,7 @@ class Replica:
             for table, key in self.services.storage.damaged()
         )
         damaged |= self.state.base.blocks.has_damage(self.state.base.blocks.maps)
-        return damaged or any(frame.origin == self.state.own.slot.origin for frame in loose)
+        return damaged or any(frame.origin == self.state.own.slot.origin for frame in unapplied)
 
     @property
     def was_stored(self) -> bool:
@@ -701,7 +701,7 @@ class Replica:
         if not ranges:
             return Whole(head)
         ((table, name, _),) = ranges
-        state.base.lent.update(ranges)
+        state.base.pins.update(ranges)
 
         def read(number: int) -> bytes | None:
             part = state.disk.get(table, name + number.to_bytes(4, "big"))
@@ -709,7 +709,7 @@ class Replica:
                 self.perform(bridge.on_damage(self.state))
             return part
 
-        return Whole(head, read, lambda: self.perform(base.end_piece_loan(state, ranges)))
+        return Whole(head, read, lambda: self.perform(base.unpin_pieces(state, ranges)))
 
     def servable(self, log: Log) -> int:
         """Return how far ``log`` may be sent to peers. Own writes are sent only after they are on disk."""

@@ -126,7 +126,7 @@ def test_a_late_member_gets_a_packed_load_and_forces_no_compaction(world, config
     assert not packs(world, new)
     world.run_until(converged, within=1)
     world.run_for(150)
-    assert state_of(new).base.converted is None and not state_of(new).base.blocks.has_loans
+    assert state_of(new).base.converted is None and not state_of(new).base.blocks.has_pins
 
 
 def test_a_member_that_has_only_received_packed_frames_does_not_pass_them_on(world):

@@ -86,12 +86,12 @@ def sequence_used_again() -> Iterator[None]:
     read = SpaceState.read_frames
 
     def short(self: Any) -> Any:
-        chained, loose, passed = read(self)
+        chained, unapplied, passed = read(self)
         for origin, frames in chained.items():
             if origin.node == self.node:
                 own = [*frames]
                 chained[origin] = own[:-1] or own
-        return chained, loose, passed
+        return chained, unapplied, passed
 
     with (
         patch.object(SpaceState, "read_frames", short),

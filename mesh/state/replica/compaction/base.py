@@ -377,7 +377,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     if new.needs_free_space:
         base.needs_free_space = True
         base.blocks.on_queued(puts)
-        deletes = [key_range for key_range in swept if not base.lent[key_range]]
+        deletes = [key_range for key_range in swept if not base.pins[key_range]]
         if _may_remove_blocks(state):
             deletes += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
     puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
@@ -400,7 +400,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         base.needs_free_space = False
         base.blocks.unsaved.clear()
         yield from pruning.forget(state)
-    yield Sweep([key_range for key_range in swept if not base.lent[key_range]])
+    yield Sweep([key_range for key_range in swept if not base.pins[key_range]])
     yield Start(sweep_blocks(state))
 
 
@@ -453,22 +453,22 @@ def _read_all(stored: StoredBlocks, digests: Iterable[bytes]) -> dict[bytes, byt
 
 
 def _may_remove_blocks(state: SpaceState) -> bool:
-    """Whether no comparison of documents is running. It reads old blocks, and has no loan, unlike other readers."""
+    """Whether no comparison of documents is running. It reads old blocks, and has no pin, unlike other readers."""
     return not state.base.comparisons
 
 
-def end_loan(state: SpaceState, maps: Maps) -> Actions:
+def unpin_blocks(state: SpaceState, maps: Maps) -> Actions:
     """Release the blocks of ``maps``, which were kept for a reader."""
-    state.base.blocks.take_back(maps)
+    state.base.blocks.unpin(maps)
     state.compaction.shrunk_at = 0  # with these blocks, a compaction may now free enough on a full volume
     if maps is not state.base.blocks.maps:
         yield from sweep_blocks(state)
 
 
-def end_piece_loan(state: SpaceState, ranges: list[KeyRange]) -> Actions:
+def unpin_pieces(state: SpaceState, ranges: list[KeyRange]) -> Actions:
     """Release the pieces that were kept for a transfer, and delete them if another base has replaced them."""
-    state.base.lent.subtract(ranges)
-    state.base.lent = +state.base.lent  # removes the entries that have reached zero
+    state.base.pins.subtract(ranges)
+    state.base.pins = +state.base.pins  # removes the entries that have reached zero
     # Until the other base is on disk, a start still needs them.
-    if ranges != state.base.pieces and not state.base.lent[ranges[0]] and state.base.unsaved is None:
+    if ranges != state.base.pieces and not state.base.pins[ranges[0]] and state.base.unsaved is None:
         yield Sweep(ranges)

@@ -175,7 +175,7 @@ def _is_history(state: SpaceState, snapshot: Snapshot) -> bool:
 
 def _release(state: SpaceState, pending: PendingCompaction) -> Actions:
     """Free the compacted entries in steps, so as not to block the event loop. They stay if a reader may need them."""
-    if not state.base.blocks.has_loans:
+    if not state.base.blocks.has_pins:
         for _ in pending.checkpoint.release(state.doc):
             yield YieldTurn()
 

@@ -63,7 +63,7 @@ def _step_bytes(state: SpaceState) -> int:
     stored = state.base.blocks
     allowed = state.host.write_limits().spare // FREE_SPACE_SHARE - state.base.size
     # The replaced blocks stay for a reader, so the steps would add up and fill the volume.
-    least = stored.bytes_by_format()[5] if stored.has_loans or stored.kept else STEP_BYTES_MIN
+    least = stored.bytes_by_format()[5] if stored.has_pins or stored.kept else STEP_BYTES_MIN
     return min(max(STEP_BYTES, STEP_MULTIPLE * state.base.size), allowed) if allowed >= least else 0
 
 

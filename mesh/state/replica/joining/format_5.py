@@ -96,7 +96,7 @@ def _make(state: SpaceState) -> Deciding[ConvertedSnapshot | None]:
     source = yield from _apply_frames(state)
     if source is None:
         return None
-    state.base.blocks.lend(source.maps)
+    state.base.blocks.pin(source.maps)
     yield LogSaved(state.own.slot)  # a compaction may have waited for the base
     written = BundleWriter(state.host.spool())
     convert = partial(_convert, state.base.converted, source.reading(state.base.blocks.read), written.write)
@@ -105,9 +105,9 @@ def _make(state: SpaceState) -> Deciding[ConvertedSnapshot | None]:
         for batch in conversion.in_batches(blocks_in(source.maps), STEP_BYTES):
             by_source.update((yield RunOnThread(partial(convert, batch))))
     except Exception:
-        yield Start(base.end_loan(state, source.maps))
+        yield Start(base.unpin_blocks(state, source.maps))
         raise
-    yield Start(base.end_loan(state, source.maps))
+    yield Start(base.unpin_blocks(state, source.maps))
 
     def seal() -> ConvertedSnapshot:
         snapshot = replace(source, maps=conversion.replaced_in(source.maps, by_source), blocks=written.finish())

@@ -22,14 +22,14 @@ OFFERED_NS = 30 * SECOND  # how long a member of 0.5 may ask for blocks after th
 def begin(state: SpaceState, offer: OfferedBase) -> None:
     """Keep the blocks of ``offer`` until ``end``, because its snapshot is being sent."""
     state.base.offers.append(offer)
-    state.base.blocks.lend(offer.maps)
+    state.base.blocks.pin(offer.maps)
 
 
 def end(state: SpaceState, offer: OfferedBase) -> Actions:
     """Release the blocks of ``offer``, after the peer has had time to ask for them."""
     yield Pause(OFFERED_NS)
     state.base.offers = [other for other in state.base.offers if other is not offer]
-    yield from base.end_loan(state, offer.maps)
+    yield from base.unpin_blocks(state, offer.maps)
 
 
 def select(maps: Maps, wanted: bytes) -> list[Block]:
@@ -51,10 +51,10 @@ def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable
     if not selected:
         return None
     starts = [0, *accumulate(block.size for block in selected)]
-    state.base.blocks.lend(maps)
+    state.base.blocks.pin(maps)
     read = partial(_piece, selected, starts, offer.read)
     parts = (starts[-1] + pieces.PIECE_BYTES - 1) // pieces.PIECE_BYTES
-    return Whole(parts.to_bytes(4), read, lambda: perform(base.end_loan(state, maps)), blocks_of=signature)
+    return Whole(parts.to_bytes(4), read, lambda: perform(base.unpin_blocks(state, maps)), blocks_of=signature)
 
 
 def _piece(blocks: list[Block], starts: list[int], read: Read, number: int) -> bytes:

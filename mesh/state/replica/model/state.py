@@ -106,7 +106,7 @@ class Base:
         # Readers, whose records must not be deleted yet.
         self.comparisons = 0  # running comparisons of a former document with the live one; they read the blocks of both
         self.offers: list[OfferedBase] = []
-        self.lent: Counter[KeyRange] = Counter()  # the number of running transfers of each range of pieces
+        self.pins: Counter[KeyRange] = Counter()  # the number of running transfers of each range of pieces
 
         # For members of 0.5.
         self.converted: ConvertedSnapshot | None = None
@@ -398,10 +398,10 @@ class SpaceState:
         """Read the frames on disk, and return three things.
 
         1. For each log, the frames that form an unbroken chain from its floor.
-        2. The *loose* frames, which lie behind a gap.
+        2. The unapplied frames, which lie behind a gap.
         3. The logs that still have frames below their floor, which the previous run did not get to delete.
         """
-        loose: list[SignedFrame] = []
+        unapplied: list[SignedFrame] = []
         unswept: dict[Origin, None] = {}
 
         def chained() -> Iterator[tuple[Origin, bytes]]:
@@ -415,6 +415,6 @@ class SpaceState:
                     heads[frame.origin] = Head(frame.last, frame.digest)
                     yield frame.origin, raw
                 else:
-                    loose.append(frame)
+                    unapplied.append(frame)
 
-        return SpooledLogs(chained(), self.host.spool).read(), loose, unswept
+        return SpooledLogs(chained(), self.host.spool).read(), unapplied, unswept

@@ -1,9 +1,9 @@
 """Tracks the blocks of one space on this disk: which are stored, which are still in use, and which are damaged.
 
-A block is written before the first base that names it, and removed once no base, document or loan does. The record
+A block is written before the first base that names it, and removed once no base, document or pin does. The record
 ``spare`` lists those that are on disk without being in the base, so that a start finds them without a search.
 
-A block is a part of a large map, and is stored under its digest. A *loan* keeps the blocks of a base on disk while a
+A block is a part of a large map, and is stored under its digest. A pin keeps the blocks of a base on disk while a
 transfer or a thread still reads them, even if a newer base has replaced it. On a full volume, a block may be
 stored as a *delta* against older blocks, which then stay too (``deltas.py``).
 
@@ -55,7 +55,7 @@ class StoredBlocks:
         self._damaged = damaged  # the keys of damaged blocks, shared by all spaces of the node
         self._stored: set[bytes] = set()
         self._doubtful: set[bytes] = set()  # spare blocks of the previous run, which may or may not be on disk
-        self._loans: list[Maps] = []  # blocks that are kept for a reader
+        self._pins: list[Maps] = []  # blocks that are kept for a reader
         self.unsaved: dict[bytes, bytes] = {}  # blocks that are in use, and still wait in the journal
         self.deltas: dict[bytes, Delta] = {}  # by the digests of their blocks, which count as stored
         self.kept: dict[Kind, set[bytes]] = {}  # for an unfinished join, whether they have arrived or not
@@ -224,22 +224,22 @@ class StoredBlocks:
 
     # -- removal -------------------------------------------------------------------------------------------------------
 
-    def lend(self, maps: Maps) -> None:
-        """Keep the blocks of ``maps`` until ``take_back``."""
-        self._loans.append(maps)
+    def pin(self, maps: Maps) -> None:
+        """Keep the blocks of ``maps`` until ``unpin``."""
+        self._pins.append(maps)
 
-    def take_back(self, maps: Maps) -> None:
-        index = [loan is maps for loan in self._loans].index(True)
-        del self._loans[index]
+    def unpin(self, maps: Maps) -> None:
+        index = [pin is maps for pin in self._pins].index(True)
+        del self._pins[index]
 
     @property
-    def has_loans(self) -> bool:
-        return bool(self._loans)
+    def has_pins(self) -> bool:
+        return bool(self._pins)
 
     def in_use(self, *others: Maps) -> set[bytes]:
-        """Return the digests of the blocks that are lent, kept for a join, or in ``others``."""
+        """Return the digests of the blocks that are pinned, kept for a join, or in ``others``."""
         # The maps usually share their lists, so each list is visited only once.
-        lists = {id(blocks): blocks for maps in (*others, *self._loans) for blocks in maps.values()}
+        lists = {id(blocks): blocks for maps in (*others, *self._pins) for blocks in maps.values()}
         return set(map(_digest, chain.from_iterable(lists.values()))).union(*self.kept.values())
 
     def remove_unused(self, document_maps: Maps, count_max: int) -> list[KeyRange]:
