@@ -270,7 +270,7 @@ class Node(CoreNode, Work):
         return node if blocking is None or blocking._thread.has_ended else blocking
 
     def explain(self) -> builtins.list[dict[str, Any]]:
-        """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
+        """Why other nodes are reached, or are not: each discovery method, each address with the result of the last
         attempt, faults of the disk and of members, and the state of each broker, registry and archive."""
         rows = super().explain()
         assert self._context is not None

@@ -106,7 +106,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         values are ordered by id. The default is the order of the ids, which "-id" reverses unless the model has that
         field. The result skips ``offset`` records, and has at most ``limit``.
 
-        With an index on the fields of the query, its cost follows the size of the result. Without one, it reads all
+        With an index on the fields of the query, its cost grows with the size of the result. Without one, it reads all
         records. An index is local. A node builds that of a large table in the background and keeps it on its disk; a
         query before ``space.ready()`` has returned finishes it at once.
 
@@ -252,8 +252,8 @@ class Table(Mapping[str, Record], Generic[Record]):
         Unlike ``del``, it leaves nothing behind, and also removes what earlier deletes have left. So a concurrent edit
         brings back the fields that it has written. Those stay until the next call, like records that arrive later.
 
-        Its cost follows the number of ids that it removes. With asyncio, a node does nothing else until this returns,
-        so on a server call it often enough to remove a few thousand records each time.
+        Its cost grows with the number of ids that it removes. With asyncio, a node does nothing else until this
+        returns, so on a server call it often enough to remove a few thousand records each time.
         """
         return self._rows.expire(self._rows.earlier_ids(before))
 

@@ -159,7 +159,7 @@ class BoundedStore(RowStore):
 
 
 class Bounded(Number):
-    """A shared counter that never falls below zero.
+    """A shared counter that never falls below zero (escrow counter).
 
     Each actor holds rights to a part of the value, and can subtract only that part. So no coordination is needed.
     """

@@ -139,7 +139,7 @@ class CounterStore(RowStore):
 
 
 class Counter(Number):
-    """A shared integer. Concurrent increments and decrements add up."""
+    """A shared integer (PN-counter). Concurrent increments and decrements add up."""
 
     __slots__ = ()
     _store = CounterStore

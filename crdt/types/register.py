@@ -213,7 +213,7 @@ class MultiStore(RegisterStore):
 
 
 class Register(Handle):
-    """A shared value. Of concurrent writes, the later one wins."""
+    """A shared value (last-writer-wins register). Of concurrent writes, the later one wins."""
 
     __slots__ = ()
     _store = RegisterStore
@@ -237,7 +237,7 @@ class Register(Handle):
 
 
 class Multi(Register):
-    """A shared value that keeps all concurrent writes. The next write replaces those that it has seen."""
+    """A multi-value register: it keeps all concurrent writes. The next write replaces those that it has seen."""
 
     __slots__ = ()
     _store = MultiStore

@@ -30,7 +30,7 @@ class Peer:
     """A member, this node included, with what decides whether it can keep data.
 
     ``cause``: why it is down, as in ``MemberDown``. ``since``: when it got its state, by ``Context.clock``.
-    ``version``: of the protocol. ``has_ended``: it left in order, or this node saw its host close the link and refuse
+    ``version``: of the protocol. ``has_ended``: it left gracefully, or this node saw its host close the link and refuse
     a new one. A member that is only silent may still run. ``machine``: as in ``Member``. ``keeping``: "no" once its
     ``keeper=False`` has taken effect, and "ending" while it hands its copies over.
     """

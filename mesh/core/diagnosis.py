@@ -4,7 +4,7 @@ It covers unreached members, the disk, clocks, certificates, clean-up, adapters 
 cause can be tested without a network.
 
 ``diagnose`` takes the answers of the control socket to ``status``, ``members``, ``explain`` and ``voters.status``. Each
-row of ``explain`` has a "kind". A "source" is a way of discovery, among which "scout" is gossamer's own multicast. A
+row of ``explain`` has a "kind". A "source" is a discovery method, among which "scout" is gossamer's own multicast. A
 "candidate" is a node or an address that is dialled, and "refused" is a failed handshake.
 """
 

@@ -99,7 +99,7 @@ class Links:
 
     def on_down(self, down: MemberDown) -> None:
         self._parts.delivery.gone(down.member)
-        # A member that leaves in order may still be answering.
+        # A member that leaves gracefully may still be answering.
         if down.cause != "left" and down.member not in self._neighbours:
             self.close_link(down.member, "timeout")
 

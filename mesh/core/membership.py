@@ -275,7 +275,7 @@ class Membership:
         return self._observers.add(callback)
 
     def explain(self) -> list[dict[str, Any]]:
-        """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
+        """Why other nodes are reached, or are not: each discovery method, each address with the result of the last
         attempt, other processes with this node's key, problems of the disk, lost data, and members that are outdated,
         have a full disk or share a machine."""
         runtime = self._running("node.explain()")

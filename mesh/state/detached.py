@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 RESIDENT_BYTES_MAX = 4 << 20  # of the blocks that a node keeps in memory, in all spaces; about 60,000 small records
 LENT_NS = 600 * SECOND  # guess: how long the workers of a pool read what they had at their fork
-LOANS_MAX = 4  # versions of one space that are kept for forked children
+PINS_MAX = 4  # versions of one space that are kept for forked children
 SAVED_BYTES_MAX = 4 << 20  # of deleted blocks that a stopped space keeps in memory; beyond it, all go into a spool
 
 FORKED = (
@@ -125,7 +125,7 @@ class Detachment:
             maps = maps_in(replica.doc)
             if earlier and earlier[-1].maps == maps:
                 earlier[-1].until_ns = until_ns
-            elif maps and len(earlier) < LOANS_MAX:
+            elif maps and len(earlier) < PINS_MAX:
                 replica.state.base.blocks.pin(maps)
                 self._pins.append(_Pin(replica, maps, until_ns))
 

@@ -95,7 +95,7 @@ def _record(value: Any, id: str, subject: str, marks: str, trace: Any) -> Record
 class FromTopics(_Outbound):
     """Every node with this route subscribes, and one of them sends.
 
-    When that one stops in order, the others pause. It then notes how far it has read, and the next one continues there.
+    When that one stops gracefully, the others pause. It then records its position, and the next one continues there.
     """
 
     def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:

@@ -109,7 +109,7 @@ class Route:
         await self._ended.wait()
 
     def abandon(self) -> None:
-        """The node ends."""
+        """End the route, because the node stops."""
         for each in (*self._loops, self._watching):
             each.cancel()
         self._end()

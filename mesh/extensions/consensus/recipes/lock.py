@@ -122,7 +122,7 @@ class Lock:
         """Wait for the lock. The caller has to ``release`` the lease.
 
         Raises ``LockTimeout``, ``NoQuorum``, and ``Closed`` if the node or client stops. After an error or a
-        cancellation the caller has left the queue. ``LeaseLost``: ``ttl`` is too short for the way to the voters.
+        cancellation the caller has left the queue. ``LeaseLost``: ``ttl`` is too short for a round trip to the voters.
 
         The lease is renewed every third of ``ttl``, and is lost after nine tenths without a renewal. A restart of the
         voters can keep a dead holder's lock for up to a minute longer.
