@@ -40,7 +40,7 @@ DELIVERY_S = 20.0  # those tasks sleep this long
 # A cost may reach this multiple of that of the new site, plus the logs that are not compacted yet, plus that of each
 # run.
 GROWTH = 3
-UNCOMPACTED_BYTES = StateConfig().fold_bytes
+UNFOLDED_BYTES = StateConfig().fold_bytes
 BYTES_PER_RUN = 40
 
 
@@ -277,7 +277,7 @@ class Site:
 
     def check_cost(self, first: Footprint) -> None:
         for what, before, after in zip(Footprint._fields, first, self.cost(), strict=True):
-            if after > GROWTH * before + UNCOMPACTED_BYTES + BYTES_PER_RUN * self.runs:
+            if after > GROWTH * before + UNFOLDED_BYTES + BYTES_PER_RUN * self.runs:
                 raise Violated(f"the cost in {what} grew from {before} to {after} bytes")
 
     def check_answers(self) -> None:
