@@ -1,4 +1,4 @@
-"""A chat on the LAN: whoever has the secret file is in the room. Type a line, everybody reads it.
+"""A chat on the LAN: each line that you type is sent to all nodes with the same secret file.
 
 python examples/chat.py mesh.secret anna
 """
@@ -20,7 +20,7 @@ async def read(node: Node) -> None:
 
 
 def read_keyboard(loop: asyncio.AbstractEventLoop, lines: asyncio.Queue[str]) -> None:
-    for line in sys.stdin.buffer.raw:  # the lock of a buffer would get in the way of the exit
+    for line in sys.stdin.buffer.raw:  # a buffered reader's lock would block the exit
         loop.call_soon_threadsafe(lines.put_nowait, line.decode())
     loop.call_soon_threadsafe(lines.put_nowait, "")
 

@@ -1,4 +1,4 @@
-"""Two documents, edited apart and joined: no network, no server, nothing but values.
+"""Two CRDT documents are edited independently and then merged, without a network or a server.
 
 Run it: ``python examples/crdt_offline.py``
 """
@@ -15,17 +15,17 @@ laptop.set("list").add("milk")
 laptop.map("notes")["bread"] = "the dark one"
 phone.apply(laptop.changes_since(phone.clock))
 
-# Apart: both go on writing.
+# Both replicas keep writing while they are disconnected.
 laptop.set("list").discard("milk")
 laptop.counter("visits").increment()
 laptop.delete("notes")
-with phone.transaction():  # one change: all of it arrives, or nothing
-    phone.set("list").add("milk")  # again, so it beats the removal the laptop makes meanwhile
+with phone.transaction():  # applied atomically
+    phone.set("list").add("milk")  # this add wins over the laptop's concurrent removal
     phone.set("list").add("eggs")
     phone.counter("visits").increment(2)
     phone.map("notes")["eggs"] = "six"
 
-# They meet. Changes are bytes on the way; the order in which they come does not matter.
+# They synchronize. Changes are sent as bytes, and may arrive in any order.
 to_phone = [change.encode() for change in laptop.changes_since(phone.clock)]
 to_laptop = [change.encode() for change in phone.changes_since(laptop.clock)]
 for event in phone.apply(Change.decode(raw) for raw in reversed(to_phone)):

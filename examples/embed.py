@@ -1,4 +1,4 @@
-"""A node inside your program, in ten lines. Run it twice, in two terminals: the two count together."""
+"""A node inside your program, in ten lines. Run it in two terminals: both processes share one counter."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The same on several machines: whoever has the secret file is a member, nobody has to know an address.
+"""A mesh on several machines: nodes with the same secret file discover each other, without any addresses.
 
 gossamer secret > mesh.secret       # once; then copy the file to each machine
 python examples/lan.py mesh.secret  # on each

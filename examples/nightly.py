@@ -1,6 +1,6 @@
-"""A nightly job over many files. It can be paused in the morning, and goes on where it was, on whichever machine is up.
+"""A nightly job over many files. It can be paused, and resumes from its checkpoint on any available machine.
 
-gossamer run examples/nightly.py            on some machines: it still runs once a night
+gossamer run examples/nightly.py            on several machines: it still runs once a night
 gossamer task submit index '{"count": 500}' runs it now
 gossamer task pause ID                      and later: gossamer task resume ID
 """
@@ -13,7 +13,7 @@ agent = Agent("nightly", max_concurrency=1)
 
 
 async def read(number: int) -> int:
-    """Stands in for the work on one file: how many words it has."""
+    """Stands in for the work on one file, and returns its word count."""
     await asyncio.sleep(0.05)
     return 100 + number % 7
 

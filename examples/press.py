@@ -1,8 +1,8 @@
-"""A report that is finished whatever dies meanwhile.
+"""A durable task that writes a report, and completes even if its node crashes.
 
 gossamer run examples/press.py one          in two terminals, or on two machines: the second one is `two`
 gossamer task submit report '{"topic": "tea"}' --data one
-gossamer task answer ID true --data one     once it asks; kill a node before, and the other one goes on
+gossamer task answer ID true --data one     once it asks; if you kill a node first, the other one continues
 """
 
 import asyncio
@@ -13,7 +13,7 @@ agent = Agent("press")
 
 
 async def search(topic: str) -> list[str]:
-    """Stands in for a search that costs time."""
+    """Stands in for a slow search."""
     print(f"searching for {topic}", flush=True)
     await asyncio.sleep(1)
     return [f"{topic}, a history", f"{topic} at home"]
@@ -38,5 +38,5 @@ async def report(ctx: TaskContext, topic: str) -> str | None:
     sources = await ctx.step("search", search, topic)
     draft = await ctx.step("write", write, topic, sources)  # a finished draft is never paid for twice
     if await ctx.ask("Publish this?", draft, returns=bool):  # may take days, survives restarts
-        return await ctx.once("publish", publish, draft)  # never repeated behind your back
+        return await ctx.once("publish", publish, draft)  # runs at most once
     return None

@@ -1,7 +1,7 @@
-"""Sensor fan-in without a broker: many sensors publish, whoever watches reads, and nobody waits for a slow reader.
+"""Sensor fan-in without a broker: sensors publish their readings, and never wait for a slow subscriber.
 
-python examples/sensors.py sensor kitchen   # as many as there are rooms, here or on other machines
-python examples/sensors.py watch            # the latest of each, once a second; Ctrl-C ends it
+python examples/sensors.py sensor kitchen   # one for each room, here or on other machines
+python examples/sensors.py watch            # prints the latest readings every second, until Ctrl-C
 """
 
 import asyncio
@@ -19,7 +19,7 @@ async def sensor(room: str) -> None:
         degrees = 20.0
         while True:
             degrees += random.uniform(-0.1, 0.1)
-            # A reading that nobody has room for is worth nothing a second later: the oldest go, and are counted.
+            # Readings soon become stale, so a full queue drops the oldest ones and counts them.
             await node.publish(f"readings.{room}.temperature", degrees, on_full="drop_oldest")
             await asyncio.sleep(0.1)
 

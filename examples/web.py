@@ -1,4 +1,4 @@
-"""A web app whose pages show the same, live, without a database or a broker between them.
+"""A web app whose pages show the same live state, without a database or a broker between them.
 
 python examples/web.py 8001    # 8002 and 8003 in two more terminals, here or on other machines with the same secret
 
@@ -41,7 +41,7 @@ async def greet(request: web.Request) -> web.Response:
 
 
 async def live(request: web.Request) -> web.StreamResponse:
-    """What all share: now, and whenever anybody changes it anywhere."""
+    """Send the shared state now, and again whenever any node changes it."""
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
     await response.prepare(request)
     shared = node.space()
@@ -59,6 +59,6 @@ def event(value: object) -> bytes:
 app = web.Application()
 app.add_routes([web.get("/", page), web.post("/guests", greet), web.get("/live", live)])
 app.on_startup.append(lambda app: node.start())
-app.on_shutdown.append(lambda app: node.stop())  # which ends every watch, so that no open page holds up the end
-# handler_cancellation: a page that was closed is watched no more
+app.on_shutdown.append(lambda app: node.stop())  # ends the watches, so that no open page delays the exit
+# handler_cancellation: stop watching when a page is closed
 web.run_app(app, host="localhost", port=port, handler_cancellation=True, print=lambda text: print(text, flush=True))

@@ -3,7 +3,7 @@
 Kill the worker with -9 while it works, and start it again: no job is lost, and each is counted once.
 
 python examples/work_queue.py worker   # here, or on another machine with the same secret
-python examples/work_queue.py boss 20  # sends 20 jobs, and may end at once: they go on when it runs again
+python examples/work_queue.py boss 20  # sends 20 jobs, and may exit: delivery resumes at its next start
 """
 
 import asyncio
@@ -41,7 +41,7 @@ async def worker() -> None:
 async def boss(count: int) -> None:
     async with Node("boss", secret=SECRET, data=DATA / "boss") as node:
         await node.wait_for_members(2, timeout=30)
-        done = node.space("jobs").watch("done")  # before the first job goes: the worker may be quick
+        done = node.space("jobs").watch("done")  # before the first job is sent: the worker may be quick
         for number in range(count):
             await node.send("worker", {"number": number}, durable=True)
         print(f"{count} jobs are safe on disk", flush=True)

@@ -1,6 +1,6 @@
 """A board with typed cards and a shared note. Each process has a full copy, and keeps working without the others.
 
-pip install 'gossamer[yjs]'
+pip install '.[yjs]'            # in the gossamer checkout
 cd examples/board
 npm install && npm run build    # the editor
 python app.py 8001              # and 8002 in a second terminal
@@ -110,7 +110,7 @@ async def page(request: web.Request) -> web.FileResponse:
 
 @web.middleware
 async def check(request: web.Request, handler) -> web.StreamResponse:
-    """Refuse pages of other sites, since this app has no login. Give the errors of the table their status."""
+    """Reject cross-origin requests, since this app has no login. Map table errors to HTTP status codes."""
     own = f"http://{request.host}"
     if request.url.host not in ("127.0.0.1", "localhost") or request.headers.get("Origin", own) != own:
         raise web.HTTPForbidden

@@ -1,4 +1,4 @@
-"""The same box office without the race: a seat is taken before the bank is asked, and a count never passes zero.
+"""The box office without the race: a seat is reserved before the payment, and the count never falls below zero.
 
 gossamer sim swarm examples/lost_update/fixed.py --seeds 50
 """
@@ -16,7 +16,7 @@ from story import sell
 
 
 def open_office(node: Node) -> None:
-    """Sell seats on this node, to whoever asks."""
+    """Register the handler that sells seats on this node."""
     seats = node.bounded_counter("seats")
     seats.increment(SEATS)
 
@@ -29,7 +29,7 @@ def open_office(node: Node) -> None:
         try:
             await charge(request.body)
         except BaseException:
-            seats.increment()  # no money, no seat
+            seats.increment()  # the payment failed
             raise
         node.set("sold").add(request.body)
         return "sold"
@@ -37,5 +37,5 @@ def open_office(node: Node) -> None:
 
 @scenario(nodes=3, seeds=range(5))
 def box_office(world: World) -> None:
-    """Every seat that was sold is counted, also under a split."""
+    """Every seat that was sold is counted, even during a network partition."""
     sell(world, open_office, lambda node: node.bounded_counter("seats").value)

@@ -11,7 +11,7 @@ SEATS = 10
 
 
 def open_office(node: Node) -> None:
-    """Sell seats on this node, to whoever asks."""
+    """Register the handler that sells seats on this node."""
 
     @node.on("buy")
     async def buy(request: Any) -> str:
@@ -20,12 +20,12 @@ def open_office(node: Node) -> None:
             left = SEATS
         if left == 0:
             return "sold out"
-        await charge(request.body)  # while the bank thinks, others are served too ...
+        await charge(request.body)  # other requests are handled during the payment ...
         node.register("left").set(left - 1)  # ... and what they wrote is overwritten here
         node.set("sold").add(request.body)
         return "sold"
 
 
 async def charge(customer: str) -> None:
-    """The bank takes a moment."""
+    """Simulate the latency of a payment."""
     await asyncio.sleep(0.02)

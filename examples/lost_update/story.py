@@ -1,6 +1,6 @@
-"""A box office, eight customers, faults drawn from the seed; and what has to be true at the end.
+"""A scenario with a box office, eight customers and random faults, which checks an invariant at the end.
 
-Find the race, make it small, look at it:
+Find the race, shrink the run, and view its report:
 
     gossamer sim swarm examples/lost_update/story.py --seeds 50
     gossamer sim shrink examples/lost_update/story.py --seed 0
@@ -28,7 +28,7 @@ def box_office(world: World) -> None:
 
 
 def sell(world: World, opened: Callable[[Any], None], left: Callable[[Any], int | None]) -> None:
-    """Open an office on the first node, let customers come to the others, and count."""
+    """Open an office on the first node, send requests from the others, and check the count."""
     world.run_until(everybody_sees_everybody)
     office, *others = world.nodes
     opened(office.node)
@@ -46,11 +46,11 @@ def sell(world: World, opened: Callable[[Any], None], left: Callable[[Any], int 
 
 
 async def customer(world: World, office: str, here: Any, number: int, wait: float) -> None:
-    """Ask the office for a seat, over the node that is near."""
+    """Request a seat from the office, through the customer's node."""
     await asyncio.sleep(wait)
     name = f"customer-{number}"
-    if world.operation(name):  # a name, so that a smaller run can leave this one out
+    if world.operation(name):  # named, so that shrinking can omit this operation
         try:
             await here.node.request(office, "buy", name)
         except MeshError:
-            pass  # cut off: perhaps sold, perhaps not; what is counted has to be right either way
+            pass  # the seat may or may not be sold; the count must be correct either way

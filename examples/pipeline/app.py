@@ -35,7 +35,7 @@ async def mesh_error(request: Request, error: MeshError) -> JSONResponse:
 
 
 async def find(id: str) -> TaskHandle[Report]:
-    """Return the task of a document. Any web worker finds it, but no other task of the mesh."""
+    """Return the task of a document. This works on any web worker, and hides the mesh's other tasks."""
     task = client.task(id, returns=Report)
     await task.refresh()
     if task.about != ABOUT:

@@ -28,7 +28,7 @@ class Report:
 
 @analyst.capability("summarize", idempotent=True)
 async def summarize(text: str) -> str:
-    """Return the first sentence. This stands in for a language model, and takes its time like one."""
+    """Return the first sentence. This stands in for a language model, including its latency."""
     await asyncio.sleep(0.5)
     return re.split(r"(?<=[.!?]) ", " ".join(text.split()))[0][:200]
 
@@ -61,7 +61,7 @@ async def split(blob: str) -> list[str]:
 
 
 async def publish(report: Report) -> None:
-    """This stands in for something that must not happen twice, such as sending a mail."""
+    """This stands in for something that must not happen twice, such as sending an email."""
     print(f"published {report.name!r}", flush=True)
 
 
@@ -71,7 +71,7 @@ async def document(ctx: TaskContext, name: str, blob: str) -> Report:
     texts = await ctx.step("split", split, blob)
     children = [await ctx.submit(paragraph, {"text": text}, name=f"paragraph-{n}") for n, text in enumerate(texts)]
     report = Report(name, [])
-    for done, child in enumerate(children, 1):  # they run side by side, on any node
+    for done, child in enumerate(children, 1):  # they run concurrently, on any node
         report.paragraphs.append(await child)
         ctx.progress(done / len(children), f"{done} of {len(children)} paragraphs")
     if not await ctx.ask("Publish this report?", report, returns=bool, name="approval"):

@@ -1,7 +1,7 @@
 """A language model: any service that speaks the OpenAI protocol, or a stand-in without a network.
 
 Set OPENAI_BASE_URL (for example http://localhost:11434/v1), OPENAI_API_KEY if the service wants one, and OPENAI_MODEL.
-Without OPENAI_BASE_URL and OPENAI_API_KEY the stand-in answers, always the same to the same question.
+Without OPENAI_BASE_URL and OPENAI_API_KEY the stand-in is used, and its answers are deterministic.
 """
 
 import json
@@ -16,7 +16,7 @@ import aiohttp
 from gossamer import RetryAfter
 
 BUSY_STATUSES = (429, 502, 503, 504)
-BUSY_PAUSE_S = 5.0  # if a busy service names no pause
+BUSY_PAUSE_S = 5.0  # if a busy service specifies no delay
 
 
 def base_url() -> str | None:

@@ -1,4 +1,4 @@
-"""A shop of FastAPI, PostgreSQL, Redis and a worker, under drawn faults. To find, shrink and show its bug:
+"""A shop of FastAPI, PostgreSQL, Redis and a worker, under random faults. To find, shrink and show its bug:
 
     apt install postgresql redis-server gcc
     pip install fastapi uvicorn httpx asyncpg 'psycopg[binary]' redis

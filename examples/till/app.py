@@ -86,7 +86,7 @@ class Site:
     async def offline(self, request: web.Request) -> web.Response:
         self.is_offline = request.method == "PUT"
         if self.is_offline:
-            # This cuts the members that are known now. One that joins later still connects.
+            # This disconnects the members that are known now. One that joins later still connects.
             self.node.chaos_cut(member.id for member in self.node.members() if member.id != self.node.id)
         else:
             self.node.chaos_heal()
@@ -153,7 +153,7 @@ class Site:
 
     @web.middleware
     async def check(self, request: web.Request, handler) -> web.StreamResponse:
-        """Refuse pages of other sites, since this app has no login. Give the errors of the tables their status."""
+        """Reject cross-origin requests, since this app has no login. Map table errors to HTTP status codes."""
         own = f"http://{request.host}"
         if request.url.host not in ("127.0.0.1", "localhost") or request.headers.get("Origin", own) != own:
             raise web.HTTPForbidden
