@@ -86,7 +86,7 @@ nav:
           - Locks, leaders and keys: consensus.md
           - Blobs: blobs.md
           - Folders: folders.md
-          - Spaces on some members: partial-spaces.md
+          - Partial spaces: partial-spaces.md
           - Clients: clients.md
           - Web apps: web-apps.md
           - Tables in a web app: web-tables.md
@@ -117,14 +117,14 @@ nav:
       - A2A: a2a.md
       - MCP: mcp.md
       - Running a gateway: gateways.md
-      - Agents and tools elsewhere: imports.md
+      - Importing agents and tools: imports.md
       - Agent frameworks: frameworks.md
       - Yjs rooms: yjs.md
       - Bridges: bridges.md
       - RabbitMQ, Kafka and Redis: brokers.md
       - Registries: registries.md
       - Consensus on etcd: etcd.md
-      - What all adapters share: adapters.md
+      - Adapters: adapters.md
   - Concepts:
       - Joining, NAT and proxies: joining.md
       - Consistency and private records: consistency.md
@@ -146,7 +146,7 @@ nav:
       - Task states and limits: reference/task-limits.md
       - Guarantees: guarantees.md
       - Data loss and repeated effects: data-loss.md
-      - Limits of messages: reference/message-limits.md
+      - Message limits: reference/message-limits.md
       - Performance: performance.md
       - Glossary: glossary.md
       - Changes in behaviour: reference/changes.md
