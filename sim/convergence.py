@@ -77,7 +77,7 @@ def check_values(world: World, space: str = "main") -> None:
             # Discard the incremental digest, so that the next call computes one from scratch.
             held._doc._digest = None
             if held.digest() != incremental:
-                raise Diverged(f"{member.name} holds something else than its changes made of it")
+                raise Diverged(f"the state of {member.name} does not match its changes")
             other, known = seen.setdefault(clock, (member.name, value))
             if known != value:
                 keys = [key for key in sorted({*known, *value}) if known.get(key) != value.get(key)]

@@ -98,7 +98,7 @@ class Host(SimNode["Node"]):
         """The ``Node`` that the program has started. Raises ``AttributeError`` if it has none."""
         self._world.start_hosts()
         if self._node is None:
-            raise AttributeError(f"the program of {self.name} has not started a Node so far")
+            raise AttributeError(f"the program of {self.name} has not started a Node yet")
         node: Node = self._node
         return node
 
@@ -133,7 +133,7 @@ class Host(SimNode["Node"]):
         if (files := self.machine.files) is None:
             return Path(name).absolute()
         if self._world.loop.is_closed():
-            raise ValueError(f"the disk of {self.name} has ended with its world: read it inside `with World()`")
+            raise ValueError(f"the disk of {self.name} was closed with its world: read it inside `with World()`")
         return files.real_path(str(Path(files.folder.project, name)))
 
     # -- start -----------------------------------------------------------------------------------------------------
@@ -192,9 +192,9 @@ class Host(SimNode["Node"]):
         if unknown := self._options.keys() - {"args", "environ"}:
             for name in unknown:
                 del self._options[name]
-            raise TypeError(f"a host restarts with args=… or environ=…, not with {', '.join(sorted(unknown))}")
+            raise TypeError(f"restart() accepts only args=… and environ=…, got {', '.join(sorted(unknown))}")
         if self.alive:
-            raise ValueError(f"{self._label} already runs")
+            raise ValueError(f"{self._label} is already running")
         machine = self.machine
         world = self._world
         if not machine.epoch or not machine.powered:
@@ -412,7 +412,7 @@ class Host(SimNode["Node"]):
         """Send a signal, such as ``signal.SIGHUP``. Its handler runs when time next passes."""
         self._world.start_hosts()
         if not self.alive:
-            raise ValueError(f"{self._label} does not run")
+            raise ValueError(f"{self._label} is not running")
         self._send(number)
 
     def _send(self, number: int) -> None:

@@ -251,7 +251,7 @@ class SimNode(Generic[P]):
         """
         victims = self._victims(power=power)
         if not victims:
-            raise ValueError(f"{self._label} does not run")
+            raise ValueError(f"{self._label} is not running")
         fault = self._world.fault(kind, self._label)
         if fault.muted:
             self._spared = True
@@ -354,7 +354,7 @@ class SimNode(Generic[P]):
         became due runs."""
         process = self.process
         if process is None or not process.alive:
-            raise ValueError(f"{self._label} does not run")
+            raise ValueError(f"{self._label} is not running")
         world = self._world
         fault = world.fault("pause", self._label if seconds is None else f"{self._label} for {seconds:g} s")
         if fault.muted:
@@ -378,9 +378,9 @@ class SimNode(Generic[P]):
         process = self.process
         world = self._world
         if process is None or not process.alive:
-            raise ValueError(f"{self._label} does not run")
+            raise ValueError(f"{self._label} is not running")
         if not 0.0 < stall < every:
-            raise ValueError(f"a program stands still for a part of the time, got {stall} of {every} s")
+            raise ValueError(f"a stall must be positive and shorter than its period, got {stall} of {every} s")
         fault = world.fault("stutter", f"{self._label} for {stall:g} of {every:g} s")
         if fault.muted:
             return fault
@@ -413,7 +413,7 @@ class SimNode(Generic[P]):
         Without this, steps take no time, so no message arrives between two steps of a task unless it sleeps.
         """
         if mean <= 0.0:
-            raise ValueError(f"a step takes some time, got {mean} s")
+            raise ValueError(f"the mean step time must be positive, got {mean} s")
         fault = self._world.fault("busy", f"{self.name}, {mean * 1e3:g} ms a step")
         if fault.muted:
             return fault
@@ -436,7 +436,7 @@ class SimNode(Generic[P]):
     def strobe(self, seconds: float, every: float = 0.1) -> Fault:
         """Make the wall clock jump back and forth between the right time and a shifted one, at a fixed interval."""
         if every <= 0.0:
-            raise ValueError(f"a clock jumps after a time, got {every} s")
+            raise ValueError(f"the interval between clock jumps must be positive, got {every} s")
         fault = self._clock_fault("strobe", f"{self.name} by {seconds:g} s", self._settings.skews, round(seconds * 1e9))
         if fault.muted:
             return fault

@@ -197,9 +197,7 @@ def scenario(
         if isinstance(function, staticmethod | classmethod):
             return type(function)(wrap(function.__func__))
         if inspect.isclass(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(
-                f"{function.__name__} has to be a function that returns: `def` or `async def`, without `yield`"
-            )
+            raise TypeError(f"{function.__name__} must be a `def` or `async def` function without `yield`")
         wrapped = Scenario(function, nodes, seeds, program, options, disks, isolated)
         is_test = "pytest" in sys.modules and function.__name__.startswith("test")
         return _test_of(wrapped) if is_test else wrapped
@@ -218,7 +216,7 @@ def _parameters_of(function: ScenarioFunction) -> tuple[str, list[str]]:
     if _is_in_class(function) and parameters and parameters[0].name != "world":  # else it is a static method
         del parameters[0]
     if not parameters:
-        raise TypeError(f"{function.__name__} takes no world: write `def {function.__name__}(world)`")
+        raise TypeError(f"{function.__name__} must take a world: write `def {function.__name__}(world)`")
     names = [parameter.name for parameter in parameters]
     world = "world" if "world" in names else names[0]
     if hasattr(function, "patchings"):  # ``mock.patch`` passes its mocks itself
@@ -253,7 +251,7 @@ def _test_of(scenario: Scenario) -> Any:
         seeds = [given.pop(SEED)] if SEED in given else scenario.seeds  # a ``unittest.TestCase`` is given none
         if any(isinstance(seed, World) for seed in seeds):
             raise TypeError(
-                f"a decorator above @scenario hides what {function.__name__} takes: it needs functools.wraps"
+                f"a decorator above @scenario hides the signature of {function.__name__}: use functools.wraps"
             )
         for seed in seeds:
             if hypothesis is None:
@@ -317,7 +315,7 @@ def shipped() -> dict[str, Scenario]:
         for new in _scenarios_in(importlib.import_module(module)):
             first = found.setdefault(new.name, new)
             if first is not new:
-                raise SimError(f"two stories are called {new.name}: one in {first.module}, one in {new.module}")
+                raise SimError(f"two scenarios are called {new.name}: one in {first.module}, one in {new.module}")
     return found
 
 
@@ -368,9 +366,7 @@ def find(name: str) -> Scenario:
         if name not in known:
             near = difflib.get_close_matches(name, known, 3, 0.5)
             meant = f"; did you mean {' or '.join(near)}?" if near else ";"
-            raise UnknownScenario(
-                f"no scenario is called {name}{meant} `gossamer sim list` shows all, FILE.py::NAME is yours"
-            )
+            raise UnknownScenario(f"no scenario is called {name}{meant} See `gossamer sim list`, or give FILE.py::NAME")
         return known[name]
     if not Path(file).is_file():
         raise UnknownScenario(f"there is no file {file}")
@@ -388,8 +384,8 @@ def find(name: str) -> Scenario:
         names = ", ".join(sorted(found))
         if wanted:
             raise UnknownScenario(f"{file} has no scenario {wanted}; it has {names}")
-        raise UnknownScenario(f"{file} has {names}: say which, as {file}::NAME")
+        raise UnknownScenario(f"{file} has {names}: choose one with {file}::NAME")
     if found[wanted].other_parameters:
         beside = ", ".join(found[wanted].other_parameters)
-        raise UnknownScenario(f"{wanted} takes {beside} beside its world, which only pytest gives: pytest {file}")
+        raise UnknownScenario(f"{wanted} also takes {beside}, which only pytest provides: pytest {file}")
     return found[wanted]

@@ -266,7 +266,7 @@ class World(TimeControl, Trouble, Generic[P]):
 
     def _new_machine(self, name: str) -> Machine:
         if any(node.name == name for node in self.nodes):
-            raise ValueError(f"there is a node called {name} already")
+            raise ValueError(f"there is already a node called {name}")
         number = len(self.nodes) + 1
         self.loop.machines = number
         address = f"10.0.{number >> 8}.{number & 255}"
@@ -286,7 +286,7 @@ class World(TimeControl, Trouble, Generic[P]):
         for node in self.nodes:
             if node.name == name:
                 return node
-        raise ValueError(f"there is no node called {name}, but {', '.join(node.name for node in self.nodes)}")
+        raise ValueError(f"there is no node called {name}; the nodes are {', '.join(node.name for node in self.nodes)}")
 
     def launch(self, nodes: Sequence[SimNode[Any]]) -> None:
         """Boot the given nodes, and advance time until all have started. Inside a running coroutine, do not wait."""
@@ -354,7 +354,7 @@ class World(TimeControl, Trouble, Generic[P]):
         """Do what ``gossamer grant give NAME --KIND PATTERN`` does on the machine of the running node ``at``, without
         letting time pass. ``kind`` is "namespace", "space", "topic", "capability" or "task"."""
         if kind not in get_args(Kind):
-            raise ValueError(f"the kind of a grant is one of {', '.join(get_args(Kind))}, not {kind!r}")
+            raise ValueError(f"the kind of a grant must be one of {', '.join(get_args(Kind))}, got {kind!r}")
         access: Access = "read" if read_only else "write"
 
         def sign() -> bytes:
@@ -450,7 +450,7 @@ class World(TimeControl, Trouble, Generic[P]):
         least_s, mean_s = self._options.latency
         return [
             f"tasks in {self._options.order} order; signatures: {self._options.signatures}",
-            f"latency {least_s * 1e3:g} ms and an exponential draw of {mean_s * 1e3:g} ms more",
+            f"latency {least_s * 1000.0:g} ms plus exponential jitter of {mean_s * 1000.0:g} ms",
         ]
 
     @property
@@ -472,7 +472,7 @@ class World(TimeControl, Trouble, Generic[P]):
     def __enter__(self) -> World[P]:
         if asyncio._get_running_loop() is not None:
             self.close()
-            raise RuntimeError("a world runs a loop of its own: enter it in a plain `def`, not in an `async def`")
+            raise RuntimeError("a world runs its own event loop: enter it in a plain `def`, not in an `async def`")
         self._gc_was_enabled = gc.isenabled()
         gc.disable()  # the loop collects at fixed steps instead, which is repeatable and saves about 5 %
         return self

@@ -161,7 +161,7 @@ class Flapping(Partition):
         self, text: str, pairs: Collection[tuple[str, str]], down: int, up: int, clock: Callable[[], int]
     ) -> None:
         if down < 1 or up < 1:
-            raise ValueError(f"a link flaps between times that last, got {down} and {up} ns")
+            raise ValueError(f"the down and up times of a link must be positive, got {down} and {up} ns")
         super().__init__(f"{text} {down / 1e9:g} s of {(down + up) / 1e9:g} s", pairs)
         self._down = down
         self._period = down + up
@@ -203,9 +203,9 @@ class Loss(Rule):
 
     def __init__(self, probability: float, pairs: Collection[tuple[str, str]] | None, burst: float = 0.0) -> None:
         if not 0.0 < probability <= 1.0:
-            raise ValueError(f"a loss has a probability above 0 and at most 1, got {probability}")
+            raise ValueError(f"the loss probability must be above 0 and at most 1, got {probability}")
         if not 0.0 <= burst < 1.0:
-            raise ValueError(f"after a loss the next has a probability of at least 0 and below 1, got {burst}")
+            raise ValueError(f"the burst probability must be at least 0 and below 1, got {burst}")
         super().__init__(f"{probability:.1%}" + (f" in bursts of {burst:.0%}" if burst else ""), pairs)
         self.probability = probability
         self._probability_after_loss = max(burst, probability)
@@ -227,7 +227,7 @@ class Duplicates(Rule):
 
     def __init__(self, probability: float, pairs: Collection[tuple[str, str]] | None) -> None:
         if not 0.0 < probability <= 1.0:
-            raise ValueError(f"a repetition has a probability above 0 and at most 1, got {probability}")
+            raise ValueError(f"the duplication probability must be above 0 and at most 1, got {probability}")
         super().__init__(f"{probability:.1%}", pairs)
         self.probability = probability
 
@@ -241,7 +241,7 @@ class Latency(Rule):
         self, least: int, mean: int, tail: int, tail_chance: float, pairs: Collection[tuple[str, str]] | None
     ) -> None:
         if least < 0 or mean < 0 or tail < 0 or not 0.0 <= tail_chance <= 1.0:
-            raise ValueError("delays are not negative, and the chance of a long one is between 0 and 1")
+            raise ValueError("delays must be non-negative, and the tail probability between 0 and 1")
         super().__init__(f"{least / 1e6:g} ms + {mean / 1e6:g} ms, tail {tail / 1e6:g} ms", pairs)
         self._least = least
         self._mean = mean
@@ -264,7 +264,7 @@ class Bandwidth(Rule):
         self, bytes_per_s: int, pairs: Collection[tuple[str, str]] | None, queue_bytes: int | None = None
     ) -> None:
         if bytes_per_s < 1 or (queue_bytes is not None and queue_bytes < 1):
-            raise ValueError(f"a link carries and queues at least a byte, got {bytes_per_s} a second, {queue_bytes}")
+            raise ValueError(f"bandwidth and queue size must be positive, got {bytes_per_s} B/s and {queue_bytes} B")
         super().__init__(f"{bytes_per_s} B/s" + ("" if queue_bytes is None else f", {queue_bytes} B wait"), pairs)
         self.bytes_per_s = bytes_per_s
         self.queue_bytes = queue_bytes

@@ -124,7 +124,7 @@ class Plan:
         try:
             fields = json.loads(text)
             if not isinstance(fields, dict) or fields.get("format") != FORMAT:
-                raise BadReplay(f"it does not say that it is a {FORMAT!r}")
+                raise BadReplay(f"its format is not {FORMAT!r}")
             broke = fields.get("broke")
             faults = fields.get("faults")
             return cls(
@@ -153,19 +153,19 @@ def load(file: Path) -> Plan:
             raise BadReplay(f"it has more than {FILE_BYTES_MAX >> 20} MiB")
         return Plan.decode(file.read_bytes())
     except (OSError, BadReplay) as error:
-        raise BadReplay(f"{file} is no replay: {error}") from error
+        raise BadReplay(f"{file} is not a replay file: {error}") from error
 
 
 def _decode_names(names: Any) -> tuple[str, ...]:
     if not isinstance(names, list):
-        raise ValueError(f"nodes are a list of names, not {names!r}")
+        raise ValueError(f"nodes must be a list of names, got {names!r}")
     return tuple(map(str, names))
 
 
 def _ns(seconds: float) -> int:
     ns = round(seconds * 1e9)
     if ns < 0:
-        raise ValueError(f"a time of {seconds} s")
+        raise ValueError(f"invalid time: {seconds} s")
     return ns
 
 

@@ -22,7 +22,7 @@ class Seed:
 
     def __init__(self, value: int) -> None:
         if not 0 <= value < 1 << 64:
-            raise ValueError(f"a seed is 0 to 2**64-1, got {value}")
+            raise ValueError(f"seed must be from 0 to 2**64-1, got {value}")
         self.value = value
         self._key = value.to_bytes(8, "big")
         self._streams: dict[str, Random] = {}

@@ -43,7 +43,7 @@ def ring(order: Sequence[str]) -> Shape:
     """
     count = len(order)
     if count < RING_MIN:
-        raise ValueError(f"a ring of majorities has {RING_MIN} nodes or more, got {count}")
+        raise ValueError(f"a ring of majorities needs at least {RING_MIN} nodes, got {count}")
     others_needed = count // 2  # with the node itself, that is a majority
     reach = (others_needed + 1) // 2  # neighbours in each direction
     apart = {(a, b) for a in range(count) for b in range(count) if reach < (a - b) % count < count - reach}
@@ -92,4 +92,4 @@ def planned(parameters: Sequence[Any]) -> Shape:
         case "halves" | "isolate" | "uneven" | "bridge":  # in a bridge with two sides, all other nodes are the middle
             return islands(*sides)
         case _:
-            raise ValueError(f"there is no partition {kind} of {len(sides)} sides")
+            raise ValueError(f"invalid partition: {kind} with {len(sides)} sides")

@@ -88,7 +88,7 @@ class Nemesis:
         program is still shutting down.
         """
         if self._world.loop.is_running():
-            raise RuntimeError("a Nemesis lets time pass: make the scenario a plain `def`, and use world.start(…)")
+            raise RuntimeError("a Nemesis advances time: make the scenario a plain `def`, and use world.start(…)")
         world = self._world
         world.start_hosts()
         began = world.loop.now

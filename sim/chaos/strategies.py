@@ -35,7 +35,7 @@ def schedules(
     names = list(nodes)
     unknown = [kind for kind in kinds if kind not in CLASSES]
     if unknown or len(names) < 2:
-        raise ValueError(f"no such faults: {unknown}" if unknown else "faults are among two nodes or more")
+        raise ValueError(f"no such faults: {unknown}" if unknown else "faults require at least two nodes")
     return st.lists(
         st.sampled_from(kinds).flatmap(lambda kind: _fault(kind, names, round(seconds * 1000))), max_size=faults_max
     ).map(_named)

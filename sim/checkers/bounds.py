@@ -66,7 +66,7 @@ def check_quiet(world: World) -> None:
             continue
         counts = waiting(node.node) | {"frames set aside": _early_frames(world, node.node)}
         if left := {what: count for what, count in counts.items() if count}:
-            raise Violated(f"{node.name} is quiet, and there wait: {left}")
+            raise Violated(f"{node.name} is idle, but its queues are not empty: {left}")
 
 
 class Quiet:

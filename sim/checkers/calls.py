@@ -83,9 +83,9 @@ class CallChecker:
         key = f"{node.name}/{node.machine.epoch}", bytes(message.sender), message.number
         self._forwarded[key] += 1
         if self._forwarded[key] > 1:
-            raise Miscalled(f"{node.name} hands one message on again")
+            raise Miscalled(f"{node.name} relayed the same message twice")
         if MARK.encode() in raw:
-            raise Miscalled(f"{node.name} could read what it hands on")
+            raise Miscalled(f"{node.name} could read a message that it relayed")
         return hand_on(message, raw, source)
 
     # -- calls -------------------------------------------------------------------------------------------------------
@@ -194,4 +194,4 @@ class CallChecker:
                 raise Miscalled(f"{call} was answered, and nothing ran")
         for call, error in self.refused.items():
             if self.ran[call]:
-                raise Miscalled(f"{call} ran, and its caller was told {error}")
+                raise Miscalled(f"{call} ran, but its caller received {error}")

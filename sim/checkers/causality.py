@@ -54,7 +54,7 @@ class Causality:
         for element in fresh:
             causes = self._causes.get(element)
             if causes is None:
-                raise Violated(f"{node} shows {element!r}, which nobody wrote")
+                raise Violated(f"{node} shows {element!r}, which was never written")
             missing = causes - visible
             if missing:
                 missing -= excused(missing)

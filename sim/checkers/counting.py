@@ -45,4 +45,4 @@ class Tally:
         for value in values:
             if value not in self._sums:
                 count = "" if isinstance(self._sums, range) else f" ({len(self._sums)} sums)"
-                raise Violated(f"a counter shows {value}; possible are {min(self._sums)} to {max(self._sums)}{count}")
+                raise Violated(f"a counter shows {value}; expected {min(self._sums)} to {max(self._sums)}{count}")

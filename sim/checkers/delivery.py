@@ -40,7 +40,7 @@ class Delivered:
             raise Violated(f"lost {list(self.lost[:5])} ({len(self.lost)}), invented {list(self.invented[:5])}")
         slowest = self.stable_s.get(1.0, 0.0)
         if stable_within_s is not None and slowest > stable_within_s:
-            raise Violated(f"an element took {slowest:.3f} s until all had it, {stable_within_s:g} s are allowed")
+            raise Violated(f"an element took {slowest:.3f} s to reach all nodes; the limit is {stable_within_s:g} s")
 
 
 class SetFull:

@@ -57,7 +57,5 @@ def check_rights(world: World, key: str, space: str = "main") -> int:
             rights[to] = rights.get(to, 0) + total
     overdrawn = {actor[:8]: held for actor, held in sorted(rights.items()) if held < 0}
     if overdrawn:
-        raise Violated(
-            f"rights of {space}/{key} are overdrawn: {overdrawn}, where all together are worth {sum(rights.values())}"
-        )
+        raise Violated(f"rights of {space}/{key} are overdrawn: {overdrawn}, of a total of {sum(rights.values())}")
     return sum(rights.values())

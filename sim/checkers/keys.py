@@ -62,7 +62,7 @@ class Bookings:
         await asyncio.sleep(self._rng.random() * 10.0)
         again = await self._until_answered(node, to, key)
         if again != answer:
-            raise Repeated(f"{key} was answered with {answer}, and asked again with {again}")
+            raise Repeated(f"{key} was answered with {answer}, but its retry with {again}")
         self.repeats += 1
 
     async def _until_answered(self, node: SimNode, to: Any, key: str) -> Any:
@@ -104,4 +104,4 @@ class Bookings:
         promised = {key for keys in self.promised.values() for key in keys}
         lost = (set(self.answers) | promised) - booked
         if lost:
-            raise Repeated(f"answered or promised, and not there: {sorted(lost)[:5]}")
+            raise Repeated(f"acknowledged, but missing: {sorted(lost)[:5]}")

@@ -115,15 +115,14 @@ class Losses:
         a write through corruption without reporting it.
         """
         if again := self._handed_back():
-            raise Violated(f"handed back as lost, though the application has seen it: {sorted(again)[:5]}")
+            raise Violated(f"reported as lost, though the application has seen it: {sorted(again)[:5]}")
         if both := present & self.named:
-            raise Violated(f"handed back as lost, and there: {sorted(both)[:5]}")
+            raise Violated(f"reported as lost, but still present: {sorted(both)[:5]}")
         for element, gone in self.gone.items():
             is_silent = gone.node not in self._damage_reported and self._world.named(gone.node).answers
             if gone.fate == "rotted" and element not in present and is_silent:
                 raise Violated(
-                    f"{element} was in a record of {gone.node} that rotted; nobody else had it, and "
-                    f"{gone.node} said nothing"
+                    f"the only copy of {element} was corrupted on {gone.node}, which did not report the loss"
                 )
 
 

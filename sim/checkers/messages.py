@@ -54,7 +54,9 @@ class TopicReader:
         """Check the totals when no message is in flight. ``published`` has all bodies since this reader began."""
         invented = set(self.bodies) - published
         if invented or any(count > 1 for count in self.bodies.values()):
-            raise Undelivered(f"{self.node.name} got what nobody published, or twice: {sorted(map(str, invented))[:5]}")
+            raise Undelivered(
+                f"{self.node.name} got unpublished or duplicate messages: {sorted(map(str, invented))[:5]}"
+            )
         if len(self.bodies) + self.dropped != len(published):
             raise Undelivered(
                 f"{self.node.name} got {len(self.bodies)} and counts {self.dropped} as dropped of {len(published)}"
@@ -124,7 +126,7 @@ class DurableMessages:
 
     def explain(self, world: World) -> str:
         """Describe how many messages each node has yet to handle."""
-        return f"letters not handled: { {node.name: len(self._lacking(node)) for node in world.nodes} }"
+        return f"durable messages not handled: { {node.name: len(self._lacking(node)) for node in world.nodes} }"
 
     def handled(self, node: SimNode) -> int:
         """Return the number of handled messages in the space of ``node``."""
@@ -148,8 +150,8 @@ class DurableMessages:
             seen = self._seen(node)
             count = self.handled(node)
             if count != len(seen):
-                raise Undelivered(f"{node.name} handled {count} letters, {len(seen)} different ones")
+                raise Undelivered(f"{node.name} handled {count} durable messages, {len(seen)} of them distinct")
             if invented := seen - set(self.started.get(node.name, ())):
-                raise Undelivered(f"{node.name} handled what nobody sent: {sorted(invented)[:5]}")
+                raise Undelivered(f"{node.name} handled messages that were never sent: {sorted(invented)[:5]}")
             if lost := self._lacking(node):
                 raise Undelivered(f"{node.name} never handled {sorted(lost)[:5]}")

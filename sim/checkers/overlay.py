@@ -38,7 +38,7 @@ class Connected:
         for name, peers in links.items():
             for peer in sorted(peers):
                 if name not in links[peer]:
-                    return f"{name} holds a link to {peer}, which holds none to {name}"
+                    return f"{name} has a link to {peer}, which has none to {name}"
         reached: set[str] = set()
         frontier = list(links)[:1]
         while frontier:
@@ -47,7 +47,7 @@ class Connected:
                 reached.add(name)
                 frontier += sorted(links[name])
         missing = sorted(links.keys() - reached)
-        return f"no way leads to {', '.join(missing)}" if missing else ""
+        return f"no route to {', '.join(missing)}" if missing else ""
 
 
 connected = Connected()

@@ -29,4 +29,4 @@ class Winners:
         """
         for (which, value), overwritten in self._overwritten.items():
             if which == register and value in counted and shown in overwritten:
-                raise Violated(f"register {register!r} shows {shown!r}, and the author of {value!r} had seen that")
+                raise Violated(f"register {register!r} shows {shown!r}, which {value!r} had overwritten")

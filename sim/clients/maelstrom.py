@@ -83,7 +83,7 @@ async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> B
 
 def _count(counter: Any, delta: int, workload: Workload) -> None:
     if delta < 0 and workload == "g-counter":
-        raise ValueError(f"a grow-only counter takes no {delta}")
+        raise ValueError(f"a grow-only counter cannot add {delta}")
     if delta >= 0:
         counter.increment(delta)
     else:

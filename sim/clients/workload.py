@@ -255,7 +255,7 @@ class Workload:
             ]
             # A node with a corrupted record may have to fetch its writes from peers, so only the final check applies.
             if lost and node.name not in self._world.damage.rotted:
-                raise Violated(f"{node.name} came back without {lost[:5]}, which it had acknowledged or sent")
+                raise Violated(f"{node.name} restarted without {lost[:5]}, which it had acknowledged or sent")
         return elements
 
     def _check_list(self, node: SimNode) -> None:
@@ -263,7 +263,7 @@ class Workload:
         shown = node.node.list("list").value
         twice = [element for element, count in Counter(shown).items() if count > 1 or element not in self.writes]
         if twice:
-            raise Violated(f"{node.name} shows {twice[:5]} twice in a list, or nobody wrote it")
+            raise Violated(f"{node.name} shows duplicate or unwritten list items: {twice[:5]}")
 
     def _excused(self, node: str, gone: frozenset[str]) -> frozenset[str]:
         """Return those of the missing elements that ``node`` may lack.
@@ -323,10 +323,10 @@ class Workload:
             write = self.writes[name]
             node = self._world.named(write.node)
             if node.is_member and node.machine.epoch == write.epoch and not write.refused:
-                raise Violated(f"{name} was taken back, and its author is not told")
+                raise Violated(f"{name} was rolled back, but its author was not notified")
         of_disks = {error.removeprefix("flush: ") for error in self.refused} - {"BoundExceeded"}
         if of_disks and not any(fault.kind in ("failing_disk", "rot") and fault.fired for fault in self._world.faults):
-            raise Violated(f"writes were refused, and no disk refused: {dict(self.refused)}")
+            raise Violated(f"writes were refused without a disk fault: {dict(self.refused)}")
 
     def summary(self) -> str:
         """Describe in one line how much was checked."""

@@ -40,18 +40,18 @@ def _refusal(method: str, why: str) -> Callable[..., NoReturn]:
 
 
 for _method, _what in _LEAVES_THE_WORLD.items():
-    setattr(IsolatedLoop, _method, _refusal(_method, f"needs {_what}, and a world has none: {_INSTEAD}"))
+    setattr(IsolatedLoop, _method, _refusal(_method, f"needs {_what}, which the simulator lacks: {_INSTEAD}"))
 for _method in dir(asyncio.AbstractEventLoop):
     if _method.startswith(_NEEDS_A_MACHINE):
         setattr(IsolatedLoop, _method, _refusal(_method, "needs a simulated machine: run the code in a World"))
 
 
-_OUT_OF_IT = f"leads out of the world: {_INSTEAD}"
+_OUT_OF_IT = f"would escape the simulation: {_INSTEAD}"
 _NO_RELOADER = "For Django's runserver, pass --noreload; for Flask, pass --no-reload or use_reloader=False"
 NO_FORK = (
-    "fork is not simulated, since a subprocess leads out of the world. Run the program in one process, and add others "
-    "with host.spawn(…). For gunicorn, serve the app with waitress or uvicorn; for Celery, pass --pool=solo; for rq, "
-    "pass --worker-class=rq.SimpleWorker; for dramatiq, call dramatiq.Worker(broker).start() in a script"
+    "fork is not simulated, since a subprocess would escape the simulation. Run the program in one process, and add "
+    "others with host.spawn(…). For gunicorn, serve the app with waitress or uvicorn; for Celery, pass --pool=solo; "
+    "for rq, pass --worker-class=rq.SimpleWorker; for dramatiq, call dramatiq.Worker(broker).start() in a script"
 )
 
 # The owner, name and error message of each function that is refused while a world runs.

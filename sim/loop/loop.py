@@ -369,8 +369,8 @@ class SimLoop(IsolatedLoop):
         self._check_closed()
         if events._get_running_loop() is not None:
             raise RuntimeError(
-                "time passes in a plain `def` only: inside `async def` write `await asyncio.sleep(seconds)` for "
-                "world.run_for(seconds), and await what world.run was to run"
+                "only a plain `def` can advance time: inside `async def`, replace world.run_for(seconds) with `await "
+                "asyncio.sleep(seconds)`, and world.run(…) with `await`"
             )
         collecting = gc.isenabled()
         hooks = sys.get_asyncgen_hooks()
@@ -439,7 +439,7 @@ class SimLoop(IsolatedLoop):
                         self._instant_began = self.steps
                 else:
                     if until is None:
-                        raise Deadlock("nothing is left that could happen, and what was waited for has not")
+                        raise Deadlock("deadlock: the wait cannot end, because no events or timers are left")
                     if until > self.now:
                         self.now = until
                         self._instant_began = self.steps
@@ -461,7 +461,7 @@ class SimLoop(IsolatedLoop):
                 except BaseException as error:  # noqa: BLE001 - as in ``happen``
                     self._record_failure(owner, callback, error)
             if self.steps - self._instant_began > STEPS_PER_INSTANT_MAX:
-                raise Livelock(f"{STEPS_PER_INSTANT_MAX} steps at {self.time():.9f} s without time moving on")
+                raise Livelock(f"{STEPS_PER_INSTANT_MAX} steps at {self.time():.9f} s without time advancing")
             if self.steps >= self._next_gc_check:
                 self._collect_garbage_if_due()
         return False

@@ -42,6 +42,6 @@ class StepTimeout:
             self._note_firing()
             repeat_in_parent(self._note_firing)
             raise NotSimulated(
-                "a step goes on and on, and the world's time stands still until it awaits something: a loop that waits "
-                "for a time, or tries again at once, needs `await asyncio.sleep`"
+                "a step is blocking the event loop, so simulated time cannot advance: a loop that polls the clock or "
+                "retries at once needs `await asyncio.sleep`"
             )

@@ -54,7 +54,7 @@ class TaskList:
             if task.owner is owner and task._log_traceback:
                 error = task.exception()
                 if isinstance(error, Exception) and not could_be_handled(task, error, due, self.of(owner)):
-                    self.unhandled.add(owner, f"{task.get_name()} failed, and nobody looked", error)
+                    self.unhandled.add(owner, f"{task.get_name()} failed, and was never awaited", error)
 
     def unretrieved(self) -> list[tuple[SimTask[Any], BaseException]]:
         """Return the failed tasks of the test and of live processes whose error has not been retrieved."""

@@ -444,8 +444,8 @@ class _Replacements:
             if asyncio.iscoroutine(awaited):
                 awaited.close()
             raise NotSimulated(
-                "asyncio.run, like an `async def` test, has a loop of its own, where nothing of this world happens: "
-                "use world.run(coroutine), in a plain `def`"
+                "asyncio.run and `async def` tests use their own event loop, which does not run this world: use "
+                "world.run(coroutine), in a plain `def`"
             )
 
         return run

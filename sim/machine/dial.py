@@ -24,7 +24,7 @@ def split(address: str) -> tuple[str, int]:
     """Return the host and port of ``HOST:PORT``. Raises ``ValueError`` for any other form."""
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdigit() or int(port) > 65535:
-        raise ValueError(f"an address is HOST:PORT, got {address!r}")
+        raise ValueError(f"an address must be HOST:PORT, got {address!r}")
     return host.strip("[]"), int(port)
 
 

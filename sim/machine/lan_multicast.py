@@ -40,7 +40,7 @@ class SimLanMulticast:
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
         if self._core is not None:
-            raise Misuse("this scout is started already")
+            raise Misuse("multicast discovery is already started")
         self._on_hint = on_hint
         self._is_mute = announcement.loopback_only
         rng = self.process.stream("scout")

@@ -103,7 +103,7 @@ class Machine:
     def boot(self, *, is_additional: bool = False) -> Process:
         """Start a new process. Raises ``ValueError`` if it would replace one that is still alive."""
         if not is_additional and self.process is not None and self.process.alive:
-            raise ValueError(f"{self.name} already runs")
+            raise ValueError(f"{self.name} is already running")
         self.powered = True
         self.epoch += 1
         process = Process(self)

@@ -163,7 +163,7 @@ class Network:
 
     def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
         if min(least_ns, mean_ns) < 0:
-            raise ValueError("delays are not negative")
+            raise ValueError("delays must not be negative")
         self.loop = loop
         self.seed = seed
         self.trace = trace

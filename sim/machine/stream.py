@@ -359,7 +359,7 @@ class SimConduit:
         if self.gone or not self.process.alive:
             return
         if len(message) > MESSAGE_BYTES_MAX:
-            raise ValueError(f"a message has at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
+            raise ValueError(f"a message must be at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
         self.flow.send(message if type(message) is bytes else bytes(message))
 
     def close(self, reason: str = "closed") -> None:

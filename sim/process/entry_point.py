@@ -34,7 +34,7 @@ def entry_point(
 ) -> EntryPoint:
     """Find the program without running any of it. Raises ``TypeError`` and ``ValueError``."""
     if any(isinstance(names, str) for names in (args, reloaded, shared)):
-        raise TypeError("args, reload and share are lists of strings")
+        raise TypeError("args, reload and share must be lists of strings")
     if inspect.iscoroutine(main):
         main.close()
         raise TypeError(f"a host calls its function at each start: pass {main.__name__}, not {main.__name__}()")
@@ -51,7 +51,7 @@ def entry_point(
         return EntryPoint(name, partial(_run_script, script), app)
     module, _, function = name.partition(":")
     if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
-        raise ValueError(f'{name!r} names no program: write "app.py", "package.module" or "module:function"')
+        raise ValueError(f'invalid program {name!r}: write "app.py", "package.module" or "module:function"')
     package = module.partition(".")[0]
     folder = _folder_of(package)
     is_installed = is_of_library(str(folder))

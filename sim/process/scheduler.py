@@ -186,7 +186,7 @@ class SimThread:
 
     def __init__(self, scheduler: Scheduler, process: Process | None) -> None:
         if len(scheduler.threads) >= THREADS_MAX:
-            raise NotSimulated(f"a world has at most {THREADS_MAX} threads: let them end, or use a pool")
+            raise NotSimulated(f"a world can have at most {THREADS_MAX} threads: let them end, or use a pool")
         self.scheduler = scheduler
         self.process = process
         self.has_ended = False

@@ -40,7 +40,7 @@ def away(world: World) -> None:
             checker.listen(sender)
     dead = sender.node.dead_letters()
     assert sorted(letter.body for letter in dead) == sorted(expiring), (
-        f"{len(dead)} told as dead, {len(expiring)} were due"
+        f"{len(dead)} messages were reported as expired, expected {len(expiring)}"
     )
     assert {letter.reason for letter in dead} == {"expired"} and {letter.tries for letter in dead} == {0}
     receiver.restart()
@@ -49,7 +49,7 @@ def away(world: World) -> None:
     world.run_for(5.0)
     checker.check()
     seen = set(receiver.node.space(f"letters-{receiver.name}").value["seen"])
-    assert not seen & set(expiring), "what was told as dead arrived"
+    assert not seen & set(expiring), "a message reported as expired was delivered"
     redelivered = dead[0]
     checker.again.add(redelivered.body)
     world.run(sender.node.redeliver(redelivered.id))

@@ -41,6 +41,6 @@ def bursts(world: World) -> None:
     check_values(world)
     held = world.nodes[0].node.list("all").value
     if sorted(held) != sorted(written):
-        raise Violated(f"{len(written)} were written, {len(held)} are there")
+        raise Violated(f"{len(written)} were written, {len(held)} are present")
     world.run_for(10.0)
     check_quiet(world)

@@ -126,7 +126,7 @@ def contradiction(world: World) -> None:
     publish(5)
     for name, forks in reports.items():
         if max(forks.values()) > 1:
-            raise Violated(f"{name} was told {max(forks.values())} times of one log")
+            raise Violated(f"{name} got {max(forks.values())} fork events for one log")
     after = [_read_from_forks(reader, reports) for reader in readers]
     if before != after:
         raise Violated(f"of forked logs {before} messages were read, and later {after}")
@@ -218,7 +218,7 @@ def end_of_time(world: World) -> None:
         world.run_until(converged)
         shown = liar.node.register("r").value
         if shown != f"answer of {node.name}":
-            raise Violated(f"{shown!r} is shown, and the author of the answer had seen that")
+            raise Violated(f"{shown!r} is shown, although it was overwritten")
     clock_ms = a.node.space()._doc.hlc.now >> 16  # the low bits are the logical counter
     implied_epoch_ms = clock_ms - world.now * 1000
     if implied_epoch_ms * 1e6 > EPOCH + HOUR_NS:

@@ -26,7 +26,7 @@ def full_disk(world: World) -> None:
                 refused = True
             others[0].node.counter("n").increment()
             world.run_for(0.1)
-        assert refused, "a full disk took writes"
+        assert refused, "a full disk accepted writes"
     world.run_for(10.0)
     full.node.counter("n").increment()  # the disk has free space again
     world.run(full.node.space("main").flush(), within=5.0)

@@ -56,7 +56,7 @@ def hundred(world: World) -> None:
         raise Violated(f"a node holds {most} links")
     idle = _sent(world, 20.0) / 20.0
     if idle > 2 * IDLE_PER_LINK_S * _links(world):
-        raise Violated(f"{idle:.0f} messages a second on {_links(world)} links where nobody writes")
+        raise Violated(f"{idle:.0f} messages per second on {_links(world)} idle links")
     rng = world.seed.stream("story")
     writers = rng.sample(world.nodes, WRITERS)
     away, victim = rng.sample([node for node in world.nodes if node not in writers], 2)

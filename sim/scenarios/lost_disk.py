@@ -92,8 +92,8 @@ def apart_backup(world: World) -> None:
     value = a.node.counter("n").value
     assert not any(node.inside.spaces._replicas["main"].state.forks.starts for node in world.nodes)
     rolled_back = total + 100 * apart + (400_000 if busy else 0) - value - lost
-    assert lost >= 100 * apart, f"handed back {lost}"
-    assert rolled_back >= 0 and rolled_back % 10_000 == 0, f"{value} here, {lost} handed back"
+    assert lost >= 100 * apart, f"reported as lost: {lost}"
+    assert rolled_back >= 0 and rolled_back % 10_000 == 0, f"{value} present, {lost} reported as lost"
 
 
 @scenario(nodes=3, seeds=range(10))
@@ -128,7 +128,7 @@ def own_rot(world: World) -> None:
     gone = 221 - a.node.counter("n").value
     assert gone <= missing and len(a.node.space("main").rejected_writes()) <= lost
     assert gone - len(a.node.space("main").rejected_writes()) <= rotten, (
-        "what is neither here nor handed back was in a rotten record"
+        "an unreported loss must come from a corrupt record"
     )
 
 

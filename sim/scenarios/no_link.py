@@ -48,7 +48,7 @@ def missing_links(world: World) -> None:
     pairs = [(a, b) for at, a in enumerate(others) for b in others[at + 1 :]]
     partitions = [world.partition([a], [b]) for a, b in rng.sample(pairs, rng.randint(1, 3))]
     world.run_for(5.0)  # until every cut link is given up
-    assert everybody_sees_everybody(world), "who has one link is not down"
+    assert everybody_sees_everybody(world), "a node with a link must not be reported as down"
     _write_and_confirm(world, world.nodes, 40)
     world.run_until(_all_compacted, within=10.0)
     for partition in partitions:

@@ -216,5 +216,5 @@ def newcomer_in_a_split(world: World) -> None:
         except NotConfirmed:
             pass
         else:
-            raise Violated("two of six called themselves a quorum")
+            raise Violated("two of six nodes were accepted as a quorum")
     _check_converged(world, 45)

@@ -75,7 +75,7 @@ def ring(world: World) -> None:
             world.start_in(member, ask(member))
         world.run_until(lambda: len(answered) == 4, within=ANSWERED_WITHIN_S)
     dropped = sum(member.node.dropped.get("no_route", 0) for member in world.nodes)
-    assert dropped > 0, "no lane was ever full: nothing was tried"
+    assert dropped > 0, "no lane was ever full, so nothing was tested"
     world.found(f"{sent} sent, {dropped} dropped by relays")
 
 

@@ -53,7 +53,7 @@ class ScriptRun:
         (seconds,) = values.get("seconds", [])
         faults = tuple(values.get("fault", ()))
         if not CLASSES.keys() >= set(faults):
-            raise ValueError(f"not all of {faults} are faults")
+            raise ValueError(f"unknown fault in {faults}")
         args = tuple(values.get("arg", ()))
         return cls(
             script, int(nodes), float(seconds), faults, args, disks="files" not in values, isolated="isolated" in values

@@ -113,9 +113,9 @@ def shut_out(world: World) -> None:
         if lost := set().union(*(wrote[member.name] for member in members)) - seen:
             raise Violated(f"{node.name} lacks {sorted(lost)[:5]}")
         if foreign := seen & (wrote[outsider.name] - known):
-            raise Violated(f"{node.name} took {sorted(foreign)[:5]} from who was shut out")
+            raise Violated(f"{node.name} accepted {sorted(foreign)[:5]} from an excluded node")
         if outsider.node.id in node.inside.dialer.links:
-            raise Violated(f"{node.name} holds a link to who was shut out")
+            raise Violated(f"{node.name} has a link to an excluded node")
 
 
 def change_all_secrets(world: World) -> None:

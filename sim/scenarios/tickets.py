@@ -63,4 +63,4 @@ def tickets(world: World) -> None:
         mine.decrement(mine.rights)
     demand_rounds(world, 2)
     if any(node.node.bounded_counter("left").value for node in world.nodes):
-        raise Violated("some tickets belong to nobody")
+        raise Violated("some tickets belong to no node")

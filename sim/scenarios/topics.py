@@ -129,7 +129,7 @@ def newcomers(world: World) -> None:
         if missed := due - set(reader.bodies):
             raise Undelivered(f"{reader.node.name} misses {len(missed)} of {len(due)}, {min(missed)} among them")
         if stale := old & set(reader.bodies):
-            raise Undelivered(f"{reader.node.name} got {len(stale)} from before its time, {min(stale)} among them")
+            raise Undelivered(f"{reader.node.name} got {len(stale)} stale messages, {min(stale)} among them")
         if reader.dropped:
-            raise Undelivered(f"{reader.node.name} counts {reader.dropped} as dropped, and nothing was")
+            raise Undelivered(f"{reader.node.name} counts {reader.dropped} as dropped, expected 0")
     world.found(f"{len(published)} published to {len(readers)}")

@@ -76,7 +76,7 @@ def overload(world: World) -> None:
             world.run_for(0.05)
         queued = max(link._lanes.queued(lane) for link in a.inside.dialer.links.values() for lane in range(4))
         if queued > 2 * FRAME_BYTES_MAX:
-            raise Violated(f"{queued} bytes wait in a lane that takes {FRAME_BYTES_MAX}")
+            raise Violated(f"{queued} bytes are queued in a lane limited to {FRAME_BYTES_MAX}")
         b.node.counter("n").increment()
         world.run_until(converged, within=60.0)
     world.run_for(3.0)

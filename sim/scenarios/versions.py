@@ -54,10 +54,10 @@ def version_mix(world: World) -> None:
     world.run(new.node.space().confirm("one", 10.0))  # only the other newer node understands this request
     now = sum(world.network.path(*pair).dials for pair in pairs)
     if now != made:
-        raise Violated(f"{now - made} links were made anew: a message nobody knows ended the old ones")
+        raise Violated(f"{now - made} links were reopened: an unknown message closed the old ones")
     drops = new.node.dropped.get(NOT_KNOWN_THERE, 0), old[0].node.dropped.get(NOT_KNOWN_HERE, 0)
     if not all(drops):
-        raise Violated(f"nobody was told of the kinds it does not know: {drops}")
+        raise Violated(f"no node reported the unknown message kinds: {drops}")
     with world.partition([new], [other_new]):
         for number in range(5):
             new.node.register("r").set(number)
@@ -67,7 +67,7 @@ def version_mix(world: World) -> None:
     frames = _frames(new)
     tomorrow = {key: raw for key, raw in frames.items() if FIELD_OF_TOMORROW.encode() in raw}
     if len(tomorrow) < 5 or any(set(_frames(node).values()) != set(frames.values()) for node in world.nodes):
-        raise Violated("a frame was not passed on as it came")
+        raise Violated("a frame was not relayed unchanged")
 
 
 @scenario(nodes=3, seeds=range(10))
@@ -90,7 +90,7 @@ def operation_of_tomorrow(world: World) -> None:
     world.run_for(2.0)
     for node in (a, b):
         if [fact.seq for fact in stalls[node.name]] != [1]:
-            raise Violated(f"{node.name} did not say that a log is stalled, or more than once: {stalls[node.name]}")
+            raise Violated(f"{node.name} did not report the stalled log exactly once: {stalls[node.name]}")
         node.node.space("next").counter("after").increment(10)
         node.node.counter("n").increment()
     world.run_for(6.0)  # longer than a round of anti-entropy, after which the frame must not be requested again
@@ -98,12 +98,12 @@ def operation_of_tomorrow(world: World) -> None:
     world.run_for(10.0)
     more = world.network.frames["sent"] - sent
     if more > 10 * 3 * 2 * 5:  # 10 s, three links, two directions, and five messages a second
-        raise Violated(f"{more} messages in 10 s over a frame that nobody understands")
+        raise Violated(f"an unknown frame caused {more} messages in 10 s")
     for node in world.nodes:
         value = node.node.space("next").counter("after").value
         if value != 40:
             raise Violated(
-                f"{node.name} counts {value} of 40: what follows an unknown change was taken in, or all was lost"
+                f"{node.name} counts {value} of 40: changes after an unknown one were applied, or all were lost"
             )
         assert node.node.counter("n").value == 2
     world.run_until(everybody_sees_everybody)

@@ -66,7 +66,7 @@ class Server:
 
     def _ask(self, conversation: Callable[[Exchange], T]) -> T:
         if not self._installations:
-            raise ValueError(f"this {self} is on no host: pass it to world.host, and ask it inside `with World()`")
+            raise ValueError(f"this {self} is not on a host: pass it to world.host, and query it inside `with World()`")
         if len(self._installations) > 1:
             raise ValueError(f"this {self} is on several hosts: create one for each host that the test asks")
         installation = self._installations[0]
@@ -85,7 +85,7 @@ def _setting(value: object) -> str:
 def installed(main: Main | Server, world: Any, host: str) -> Main:
     """Return the program that runs a server on ``host``. Any other program is returned as it is."""
     if isinstance(main, type) and issubclass(main, Server):
-        raise TypeError(f"a host runs an instance of a server: pass {main.__name__}(), not {main.__name__}")
+        raise TypeError(f"a host needs a server instance: pass {main.__name__}(), not {main.__name__}")
     return Installation(main, world, host) if isinstance(main, Server) else main
 
 
@@ -117,7 +117,7 @@ class Installation:
     def running(self) -> Gateway:
         self._world.start_hosts()
         if self._gateway is None:
-            raise ValueError(f"{self._host} does not run: restart it first")
+            raise ValueError(f"{self._host} is not running: restart it first")
         return self._gateway
 
     def _on_disk_loss(self, node: Any, fate: str) -> None:

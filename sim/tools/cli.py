@@ -88,7 +88,7 @@ class _NewFile(PathName):
             if not _exists(file.parent):
                 self.fail(f"there is no directory {file.parent}", param, ctx)
             if not _exists(file) and not os.access(file.parent, os.W_OK):
-                self.fail(f"nothing can be written in {file.parent}", param, ctx)
+                self.fail(f"{file.parent} is not writable", param, ctx)
         except OSError as error:  # such as a folder without permission, or a name that is too long
             self.fail(f"{file} cannot be written: {error.strerror}", param, ctx)
         return file
@@ -101,10 +101,10 @@ def _load_plan(file: str) -> Plan:
         find(plan.scenario)
         for fault in plan.faults or ():
             if fault.kind not in CLASSES:
-                raise BadReplay(f"{file} is no replay: there is no fault called {fault.kind}")
+                raise BadReplay(f"{file} is not a replay file: there is no fault called {fault.kind}")
     except UnknownScenario as error:
         where = "run this in the directory where it was written"
-        raise click.BadParameter(f"{error}, which {file} tells: {where}") from error
+        raise click.BadParameter(f"{error} (named in {file}): {where}") from error
     except BadReplay as error:
         raise click.BadParameter(str(error)) from error
     return plan
@@ -120,7 +120,7 @@ class _OrderedGroup(click.Group):
 @click.group(
     name="sim",
     cls=_OrderedGroup,
-    help="Test nodes in a simulated network, where one seed decides everything.",
+    help="Test nodes in a deterministic simulation of the network.",
     no_args_is_help=True,
 )
 def group() -> None:
@@ -142,14 +142,14 @@ def group() -> None:
     type=click.Choice([*CLASSES]),
     multiple=True,
     metavar="KIND",
-    help=f"Draw only this kind; may be repeated. Default: all but {', '.join(ON_REQUEST)}.",
+    help=f"Inject only this kind; may be repeated. Default: all but {', '.join(ON_REQUEST)}.",
 )
 @click.option(
     "--isolated", is_flag=True, help="Make each start a whole process, and also try SIGTERM and thread races."
 )
 @click.option("--shared-files", is_flag=True, help="Let all machines and runs read and write the real files.")
 @click.option("--jobs", type=click.IntRange(1), default=None, help="The number of processes; default: one per core.")
-@click.option("--report", type=_NewFile(), default=None, help="Write the report to this file, also if all runs pass.")
+@click.option("--report", type=_NewFile(), default=None, help="Write the report to this file, even if all runs pass.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def app(
     script: str,
@@ -170,7 +170,7 @@ def app(
     script raises an error, or if its nodes differ at the end. The first failure is reduced, and saved as a replay file
     and a report. Put the script's options after --."""
     if not script.endswith(".py"):
-        raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
+        raise click.BadParameter(f"{script} is not a Python script: its name must end in .py")
     if isolated and shared_files:
         raise click.UsageError("--isolated gives each machine its own files, so it cannot be used with --shared-files")
     scenario = find(str(ScriptRun(script, nodes, seconds, faults, args, disks=not shared_files, isolated=isolated)))
@@ -226,7 +226,7 @@ def list_(as_json: bool) -> None:
 
 @group.command()
 @click.argument("name", type=_ScenarioName())
-@click.option("--seed", type=SEED, default=0, show_default=True, help="Decides everything that happens.")
+@click.option("--seed", type=SEED, default=0, show_default=True, help="The seed, which determines the whole run.")
 @click.option(
     "--trace", type=_NewFile(), default=None, help="Write every event to this file; JSON lines if it ends in .jsonl."
 )
@@ -261,13 +261,13 @@ def replay(file: str, trace: Path | None, report: Path | None, as_json: bool) ->
     recorded = plan.broke
     if recorded is not None and not as_json:
         if outcome.broke is None:
-            say(f"the run passes now; recorded was the failure: {recorded.text}", err=True)
+            say(f"the run passes now; the recorded failure was: {recorded.text}", err=True)
         elif outcome.broke == recorded:
             say("the same run to the byte, and to its last random draw")
         elif outcome.broke.where == recorded.where:
             say("the same failure after other events: the code has changed since the recording", err=True)
         else:
-            say(f"a different failure; recorded was: {recorded.text}", err=True)
+            say(f"a different failure; the recorded one was: {recorded.text}", err=True)
     _show(scenario, outcome, took, f"gossamer sim replay {file}", as_json, trace, report)
 
 
@@ -320,10 +320,10 @@ def shrink(what: str, seed: int | None, out: Path | None, runs: int, as_json: bo
 @click.option(
     "--dask", metavar="ADDRESS", default=None, help="Run on the Dask cluster whose scheduler is at HOST:PORT."
 )
-@click.option("--keep-going", is_flag=True, help="Run all seeds, also after a failure.")
+@click.option("--keep-going", is_flag=True, help="Run all seeds, even after a failure.")
 @click.option(
     "--check", "share", type=click.FloatRange(0.0, 1.0), default=CHECKED, show_default=True,
-    help="The share of seeds that run twice, to check determinism.",
+    help="The fraction of seeds that run twice, to check determinism.",
 )  # fmt: skip
 @click.option(
     "--report", type=_NewFile(), default=None, help="Shrink the first failure, and write its report to this file."
@@ -385,7 +385,7 @@ def swarm(
 
 @group.command("check-determinism")
 @click.argument("name", type=_ScenarioName())
-@click.option("--seed", type=SEED, default=0, show_default=True, help="Decides everything that happens.")
+@click.option("--seed", type=SEED, default=0, show_default=True, help="The seed, which determines the whole run.")
 def check_determinism(name: str, seed: int) -> None:
     """Check that a seed always gives the same run.
 
@@ -410,7 +410,7 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
     try:
         distributed: Any = importlib.import_module("distributed")  # without types, and seldom installed
     except ImportError:
-        raise click.UsageError("--dask needs Dask: pip install 'gossamer[dask]'") from None
+        raise click.UsageError("--dask needs Dask: run pip install '.[dask]' in the gossamer checkout") from None
     try:
         client = distributed.Client(dask, timeout=DASK_WITHIN_S, set_as_default=False)
     except (OSError, ValueError) as error:
@@ -439,7 +439,7 @@ def _save_reduced(scenario: Scenario, seed: int, lines: list[str], *, quiet: boo
         shrunk = _reduce(scenario, Plan(seed=seed), APP_RUNS_MAX, quiet=quiet)
     except Holds:
         check_it = f"gossamer sim check-determinism {quote(scenario.spelled)} --seed {seed}"
-        raise click.ClickException(f"the same seed passes now, so something else decides: {check_it}") from None
+        raise click.ClickException(f"the same seed passes now, so the run is not deterministic: {check_it}") from None
     file = Path(f"{scenario.name}-{seed}.replay.json")
     _write(file, shrunk.plan.encode())
     replay_command = f"gossamer sim replay {quote(str(file))}"

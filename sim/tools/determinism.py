@@ -98,7 +98,7 @@ def difference_to(name: str, seed: int, trace_hash: str) -> str:
         other = _run_in_subprocess(name, seed, Path(folder) / "hash", ENVIRONMENTS[1], str(seed ^ 1), "hash")
     if other["hash"] == trace_hash:
         return ""
-    return check(name, seed).difference or "only what earlier seeds left behind in this process told them apart"
+    return check(name, seed).difference or "the runs differ only through state left in this process by earlier seeds"
 
 
 def _run_in_subprocess(
@@ -120,13 +120,13 @@ def _run_in_subprocess(
 
 def _difference(one: dict[str, Any], other: dict[str, Any]) -> str:
     if one["left"]:
-        return f"it left the world, so no seed decides what follows: {one['end']} ({one['left']})"
+        return f"the run escaped the simulation, so it cannot be replayed: {one['end']} ({one['left']})"
     lines = one["lines"]
     others = other["lines"]
     if lines == others:
         if one["end"] == other["end"]:
             return ""
-        return f"alike to the last event, and then they end differently\none:   {one['end']}\nother: {other['end']}"
+        return f"all events match, but the outcomes differ\none:   {one['end']}\nother: {other['end']}"
     at = next(n for n in range(max(len(lines), len(others))) if lines[n : n + 1] != others[n : n + 1])
     before = [f"        {line}" for line in lines[max(0, at - CONTEXT_LINES) : at]]
     sides = []

@@ -119,7 +119,7 @@ def _frames(raw: bytes) -> list[bytes]:
             found.append(raw[at : at + number])
             at += number
         elif not _CREDIT < kind < _CREDIT + len(Lane):
-            raise ValueError(f"no entry is of kind {kind}")
+            raise ValueError(f"unknown entry kind {kind}")
     return found
 
 

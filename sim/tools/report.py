@@ -251,9 +251,9 @@ def _final_checks(outcome: Outcome) -> list[dict[str, Any]]:
     if any(warning.startswith(NEVER_FIRED) for warning in outcome.warnings):
         all_fired = False
     return [
-        {"name": "no error in a node that nobody handled", "held": kind != "NodeFailed"},
-        {"name": "every fault asked for took effect", "held": all_fired},
-        {"name": "all that the story checks", "held": kind is None},
+        {"name": "no unhandled error in a node", "held": kind != "NodeFailed"},
+        {"name": "every requested fault took effect", "held": all_fired},
+        {"name": "all checks of the scenario", "held": kind is None},
     ]
 
 

@@ -106,7 +106,7 @@ class Shrinker:
         """Return the smallest failing plan that was found. Raises ``Holds`` if the original run passes."""
         outcome = self._run_plan(self._original)
         if outcome.broke is None:
-            raise Holds(f"{self._scenario.name} holds with seed {self._original.seed}: there is nothing to shrink")
+            raise Holds(f"{self._scenario.name} passes with seed {self._original.seed}: there is nothing to shrink")
         self._failure = outcome.broke
         self._best = outcome
         self._plan = outcome.plan

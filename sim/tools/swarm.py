@@ -106,7 +106,7 @@ def _checked(scenario: Scenario, name: str, result: Result) -> Result:
     return _changed(
         result,
         checked=True,
-        broke=f"seed {result.seed} is not one trace: {difference}",
+        broke=f"seed {result.seed} is not deterministic: {difference}",
         where="not deterministic",
         replay=f"gossamer sim check-determinism {scenario.spelled} --seed {result.seed}",
     )

@@ -41,7 +41,7 @@ CASES = {  # the fields of the request, its entry, and words of its preview
     "blob-delete": ({}, "blob.deleted", "all copies"),
     "folder-delete": ({"name": "code"}, "folder.deleted", "removed from all members"),
     "drain": ({}, "member.drained", "approve, price, prices, report"),
-    "consensus.use": ({"target": "voters"}, "consensus.moved", "tokens can fall"),
+    "consensus.use": ({"target": "voters"}, "consensus.moved", "tokens can decrease"),
     "voters.found": ({"names": ["a"], "force": True}, "voters.founded", "voters a, b are discarded"),
     "voters.add": ({"name": "c"}, "voters.added", ""),
     "voters.remove": ({"name": "b"}, "voters.removed", "the only copy"),

@@ -128,7 +128,7 @@ def test_a_step_without_end_is_ended_and_named(monkeypatch: pytest.MonkeyPatch) 
             with suppress(Exception):
                 pass
 
-    with pytest.raises(NotSimulated, match="a step goes on and on"), World(1) as world:
+    with pytest.raises(NotSimulated, match="a step is blocking"), World(1) as world:
         world.run(waits())
     assert not hasattr(signal, "getitimer") or signal.getitimer(signal.ITIMER_VIRTUAL) == (0.0, 0.0)
     assert "gossamer-cpu-timer" not in [thread.name for thread in threading.enumerate()]
@@ -209,7 +209,7 @@ def test_who_leaves_the_world_fails_the_run_though_everybody_expects_errors() ->
         world.run(ask())
 
     told = shop.run(1).explain()
-    assert "NodeFailed: n1/1 raised" in told and "a subprocess leads out" in told, told
+    assert "NodeFailed: n1/1 raised" in told and "a subprocess would escape" in told, told
     assert re.search(r"\(test_ambient\.py:\d+ in price; seed 1", told), told
 
 

@@ -119,10 +119,10 @@ def yields(world: World) -> Any:
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
-        (lambda: scenario(nothing), r"nothing takes no world: write `def nothing\(world\)`"),
-        (lambda: scenario(yields), r"yields has to be a function that returns"),
-        (lambda: scenario(nodes=2)(TestInAClass), r"TestInAClass has to be a function"),
-        (lambda: with_a_world(hides(test_parameters_and_fixtures)), r"it needs functools\.wraps"),
+        (lambda: scenario(nothing), r"nothing must take a world: write `def nothing\(world\)`"),
+        (lambda: scenario(yields), r"yields must be .* without `yield`"),
+        (lambda: scenario(nodes=2)(TestInAClass), r"TestInAClass must be a `def`"),
+        (lambda: with_a_world(hides(test_parameters_and_fixtures)), r"use functools\.wraps"),
     ],
 )
 def test_what_cannot_be_run_says_why(wrong: Callable[[], object], why: str) -> None:

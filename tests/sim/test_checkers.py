@@ -53,7 +53,7 @@ def test_what_a_living_node_showed_it_goes_on_showing() -> None:
     other.wrote("a", frozenset())
     other.read("n1", 1, frozenset({"a"}))
     assert other.read("n1", 2, frozenset()) == []  # another life: what was not promised may be gone
-    with pytest.raises(Violated, match="nobody wrote"):
+    with pytest.raises(Violated, match="never written"):
         other.read("n1", 2, frozenset({"x"}))
 
 
@@ -89,7 +89,7 @@ def test_past_its_bound_a_tally_knows_least_and_greatest() -> None:
     for power in range(14):
         tally.maybe(1 << power)
     assert SUMS_MAX < 1 << 14 and 0 in tally and (1 << 14) - 1 in tally and 1 << 14 not in tally and -1 not in tally
-    with pytest.raises(Violated, match="possible are 0 to"):
+    with pytest.raises(Violated, match="expected 0 to"):
         tally.demand([1 << 14])
 
 
@@ -101,7 +101,7 @@ def test_a_beaten_write_is_no_winner() -> None:
     winners.demand("r", "two", {"one", "two", "beside"})
     winners.demand("r", "beside", {"one", "two", "beside"})
     winners.demand("r", "one", {"one"})  # the later one never arrived
-    with pytest.raises(Violated, match="had seen"):
+    with pytest.raises(Violated, match="had overwritten"):
         winners.demand("r", "one", {"one", "two"})
 
 
@@ -114,13 +114,13 @@ def test_links_at_one_end_and_lonely_nodes_are_not_connected() -> None:
         links = inside.linked(inside.dialer(a.node))
         kept = dict(links)
         del links[b.node.id]
-        assert "holds none" in connected.explain(world)
+        assert "has none" in connected.explain(world)
         links.update(kept)
         assert connected(world)
         for each in (a, b):
             del inside.linked(inside.dialer(each.node))[c.node.id]
         inside.linked(inside.dialer(c.node)).clear()
-        assert connected.explain(world) == f"no way leads to {c.name}"
+        assert connected.explain(world) == f"no route to {c.name}"
         with pytest.raises(Violated, match="messages"):
             check_messages(world, 1, factor=0.01)
         inside.stack(a.node).logs.asked[object()] = None
@@ -193,7 +193,7 @@ def test_what_rotted_is_excused_where_it_was_alone_until_somebody_has_it_again_a
             write("n1-2")
             assert a.rot(100, spare=lambda table, key: table != "frames") == 2
             assert losses.gone == {"n1-2": LastCopy("n1", "rotted")}  # the other one b has
-            with pytest.raises(Violated, match=r"n1-2 was in a record of n1 that rotted.* n1 said nothing"):
+            with pytest.raises(Violated, match=r"n1-2 was corrupted on n1, which did not report"):
                 losses.demand({"n1-1"})
             losses.demand({"n1-1", "n1-2"})
         world.run_until(lambda: "n1-2" in b.node.set("all"), within=20.0)  # a still had it in memory
@@ -271,12 +271,12 @@ def test_what_was_handed_back_is_neither_there_nor_handed_back_again() -> None:
         a.crash()
         a.restart()
         assert set(a.node.set("all")) == set()
-        with pytest.raises(Violated, match=r"handed back as lost, though the application has seen it: .'n1-2'"):
+        with pytest.raises(Violated, match=r"reported as lost, though the application has seen it: .'n1-2'"):
             losses.demand(set())
         losses.take_back()
         world.run_for(0.1)
         losses.demand(set())
-        with pytest.raises(Violated, match=r"handed back as lost, and there: .'n1-2'"):
+        with pytest.raises(Violated, match=r"reported as lost, but still present: .'n1-2'"):
             losses.demand({"n1-2"})
 
 

@@ -246,7 +246,7 @@ def test_cancelling_all_tasks_spares_other_machines():
 
 @pytest.mark.parametrize(
     ("main", "text"),
-    [("absent:main", "no module 'absent'"), (Path("absent.py"), "no script absent.py"), ("a/b:c", "names no program")],
+    [("absent:main", "no module 'absent'"), (Path("absent.py"), "no script absent.py"), ("a/b:c", "invalid program")],
 )
 def test_a_program_that_is_not_found_is_refused(main, text):
     with World() as world, pytest.raises(ValueError, match=text):

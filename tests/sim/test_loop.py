@@ -153,7 +153,7 @@ def test_hash_seed_and_allocator_change_nothing(allocator: str) -> None:
 )
 def test_leaving_the_world_raises_at_the_call(leave: Any) -> None:
     async def leaves() -> None:
-        with pytest.raises(NotSimulated, match="has none"):
+        with pytest.raises(NotSimulated, match="simulator lacks"):
             leave(asyncio.get_running_loop())
 
     run(leaves())

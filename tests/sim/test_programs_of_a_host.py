@@ -50,7 +50,7 @@ def test_the_supervisor_backs_off_and_reports_each_kind_of_exit(end):
 def test_a_restart_may_come_after_that_of_the_supervisor():
     with World(isolated=True) as world:
         host = world.host("worker", idle, restart=True)
-        with pytest.raises(ValueError, match="already runs"):
+        with pytest.raises(ValueError, match="already running"):
             host.restart()
         host.kill()
         world.run_until(lambda: host.answers)

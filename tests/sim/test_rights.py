@@ -29,7 +29,7 @@ def test_mistakes_are_named() -> None:
         (ann,) = world.spawn()
         with pytest.raises(ValueError, match="invited=True"):
             world.grant("ann", "space", "main", at=ann)
-        with pytest.raises(ValueError, match="not 'spaces'"):
+        with pytest.raises(ValueError, match="got 'spaces'"):
             world.grant("ann", "spaces", "main", at=ann)  # type: ignore[arg-type]
         with pytest.raises(ValueError, match="be private"):
             world.make_private("default", at=ann)

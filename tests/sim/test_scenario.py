@@ -96,7 +96,7 @@ def test_a_leak_is_found_at_its_first_event(leak: str) -> None:
     compared = check(f"{Path(__file__).with_name('leaks.py')}::{leak}", 0)
     assert not compared.equal
     if leak == "subprocess":
-        assert "it left the world" in compared.difference and "a subprocess" in compared.difference
+        assert "the run escaped the simulation" in compared.difference and "a subprocess" in compared.difference
         return
     assert "send n1>n2" in compared.difference and "one:" in compared.difference
     assert re.search(r"by toy\.py:\d+ in say < leaks\.py:\d+ in \w+", compared.difference), compared.difference
@@ -135,7 +135,7 @@ def test_a_swarm_tells_some_of_its_seeds_twice() -> None:
     assert 25 < sum(is_checked(seed) for seed in range(1000)) < 80
     name = f"{Path(__file__).with_name('leaks.py')}::key"
     (result,) = swarm(name, [3], share=1.0)
-    assert result.checked and "is not one trace" in result.broke and "check-determinism" in result.replay
+    assert result.checked and "is not deterministic" in result.broke and "check-determinism" in result.replay
     (held,) = swarm(f"{STORIES}::holds", [3], share=1.0)
     assert held.checked and not held.broke
 
@@ -179,7 +179,7 @@ def test_the_command_line_runs_lists_and_replays(tmp_path: Path) -> None:
 
 def test_names_are_found_or_the_error_says_what_there_is() -> None:
     assert find(f"{STORIES}::test_holds").name == "holds"
-    with pytest.raises(UnknownScenario, match="holds"):
+    with pytest.raises(UnknownScenario, match="passes"):
         find(f"{STORIES}::nothing")
     with pytest.raises(UnknownScenario):
         find("missing.py")

@@ -66,7 +66,7 @@ WHOLE = '{"format": "gossamer replay 1", "scenario": "split", "seed": 1, '
 def test_what_is_no_replay_is_refused_by_name(text: str, tmp_path: Path) -> None:
     file = tmp_path / "wrong.json"
     file.write_text(text)
-    with pytest.raises(BadReplay, match=r"wrong\.json.*no replay"):
+    with pytest.raises(BadReplay, match=r"wrong\.json.*not a replay"):
         load(file)
 
 
@@ -199,7 +199,7 @@ def test_a_wrong_replay_is_a_usage_error(tmp_path: Path) -> None:
     file = tmp_path / "other.json"
     file.write_text("{}")
     wrong = CliRunner().invoke(group, ["replay", str(file)])
-    assert wrong.exit_code == 2 and "no replay" in wrong.output
+    assert wrong.exit_code == 2 and "not a replay" in wrong.output
     fault = '{"kind": "meteor", "begin_s": 1, "length_s": 1, "parameters": []}'
     file.write_text(f'{WHOLE}"faults": [{fault}]}}')
     wrong = CliRunner().invoke(group, ["replay", str(file)])

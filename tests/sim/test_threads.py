@@ -196,7 +196,7 @@ def test_a_thread_that_never_blocks_fails_the_run(monkeypatch):
         while True:
             pass
 
-    with pytest.raises(NodeFailed, match=r"a/1 .*thread.*goes on"):
+    with pytest.raises(NodeFailed, match=r"a/1 .*thread.*is blocking"):
         run_threads(0, [spin])
 
 

@@ -166,7 +166,7 @@ class A2ABackend:
             case NotAllowed() as refused:
                 return str(refused)
         if isinstance(failed, SignatureVerificationError):
-            return f"its card is not signed by a key that you chose: {failed}"
+            return f"its card is not signed by a trusted key: {failed}"
         return str(failed) if isinstance(failed, NotAllowed) else ""
 
     async def send(self, connection: str, turn: Turn, *, skill: str = "") -> Reply:
@@ -243,7 +243,7 @@ class A2ABackend:
                 await self._clients[connection][0].cancel_task(CancelTaskRequest(id=task_id))
         except Exception as failed:  # noqa: BLE001 - the turn has its own outcome
             url = without_secrets(self._addresses[connection])
-            log.warning("the task %.100r of %s is not cancelled, and may still run: %.300r", task_id, url, failed)
+            log.warning("the task %.100r of %s could not be cancelled, and may still run: %.300r", task_id, url, failed)
 
     async def health_check(self, name: str) -> bool:
         try:
@@ -285,7 +285,7 @@ def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
 
     def key_of(kid: str | None, _: str | None) -> Any:
         if kid not in chosen:
-            raise InvalidKeyError(f"no key {kid!r} was chosen")
+            raise InvalidKeyError(f"the key {kid!r} is not trusted")
         return chosen[kid]
 
     return key_of

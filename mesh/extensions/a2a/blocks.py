@@ -92,7 +92,7 @@ def _is_wrapped(response: dict[str, Any]) -> bool:
 
 def _is_adk(style: str) -> bool:
     if style not in ("block", "adk"):
-        raise ValueError(f'the style of a tool call is "block" or "adk", not {style!r:.80}')
+        raise ValueError(f'the style of a tool call must be "block" or "adk", got {style!r:.80}')
     return style == "adk"
 
 

@@ -48,7 +48,7 @@ class NodeKey(Ed25519PrivateKey):
         return Ed25519PublicKey.from_public_bytes(bytes(self._node.id))
 
     def private_bytes(self, *_: Any) -> NoReturn:
-        raise TypeError("the key of a node stays there")
+        raise TypeError("a node's private key cannot be exported")
 
     def private_bytes_raw(self) -> NoReturn:
         self.private_bytes()

@@ -81,7 +81,7 @@ async def _get(client: Client, request: Any) -> Any:
                 raise
             if not has_warned:
                 has_warned = True
-                log.warning("the task %.100r cannot be read, and is asked for again: %.300s", request.id, failed)
+                log.warning("the task %.100r cannot be read; retrying: %.300s", request.id, failed)
         await asyncio.sleep(backoff.next_s())
 
 

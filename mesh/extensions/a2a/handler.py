@@ -293,11 +293,13 @@ class Handler(RequestHandler):
         """Refuse a push target before anything else has happened."""
         if config is not None:
             if AgentsExtension.of(self._node).context.rights.is_private(info_of(context).access.scope.namespace):
-                raise InvalidParamsError("a task of a private namespace has no push targets: subscribe to it instead")
+                raise InvalidParamsError(
+                    "a task in a private namespace cannot have push targets: subscribe to it instead"
+                )
             try:
                 await self._outbound.check(config.url)
             except NotAllowed as wrong:
-                raise InvalidParamsError(f"no push goes there: {wrong}") from None
+                raise InvalidParamsError(f"invalid push target: {wrong}") from None
             self._targets.check(task_id, config)
 
     async def on_get_extended_agent_card(self, params: Any, context: Any) -> Any:

@@ -33,7 +33,7 @@ async def listed(tasks: Tasks, info: RequestInfo, params: Any) -> Any:
     validate_page_size(size)
     cursor = decode_list_tasks_cursor(params.page_token) if params.page_token else None
     if params.page_token and cursor is None:
-        raise InvalidParamsError("this page token is none that a gateway gave")
+        raise InvalidParamsError("invalid page token: it was not issued by a gateway")
     with a2a_errors():
         ids = await info.access.task_ids()
     slots = asyncio.Semaphore(AT_ONCE)

@@ -107,9 +107,9 @@ class Push:
                         pauses = list(TRIES_S) if await self._send(config, each, pauses) else []
                     self._targets.sent(id, name, view.seq)
         except (TaskNotFoundError, UnknownTask, StopAsyncIteration):
-            log.info("the task %s is gone, so its push target %r hears no more of it", id, name)
+            log.info("the task %s was removed, so its push target %r gets no more notifications", id, name)
         except (A2AError, MeshError) as failed:
-            log.warning("the task %s cannot be followed; its push target %r is told later: %s", id, name, failed)
+            log.warning("cannot watch the task %s; its push target %r will be notified later: %s", id, name, failed)
             self._followed.pop((id, name), None)  # the next round resumes after the last event sent
 
     async def _send(self, config: Any, body: Any, pauses: list[float]) -> bool:

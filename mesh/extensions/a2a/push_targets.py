@@ -39,13 +39,13 @@ class PushTargets:
     def check(self, task_id: str, config: Any) -> None:
         """Raise ``InvalidParamsError`` if ``config`` is beyond a limit. ``task_id`` is "" for a task to be created."""
         if config.ByteSize() > BYTES_MAX:
-            raise InvalidParamsError(f"a push target has at most {BYTES_MAX} bytes")
+            raise InvalidParamsError(f"a push target must be at most {BYTES_MAX} bytes")
         if (config.id or task_id) in (names := self.names(task_id)):
             return
         if len(names) >= TARGETS_MAX:
-            raise InvalidParamsError(f"a task has at most {TARGETS_MAX} push targets")
+            raise InvalidParamsError(f"a task can have at most {TARGETS_MAX} push targets")
         if len(self.tasks()) >= TOTAL_MAX:
-            raise InvalidParamsError(f"there are {TOTAL_MAX} tasks with push targets, as many as may be")
+            raise InvalidParamsError(f"the limit of {TOTAL_MAX} tasks with push targets is reached")
 
     def put(self, task_id: str, config: Any, sent: int, *, is_legacy: bool = False) -> Any:
         """Register a checked ``config`` for the events of a task after number ``sent``. A repeat changes nothing."""
@@ -76,7 +76,7 @@ class PushTargets:
         if size < 0:
             raise InvalidParamsError("a page size cannot be negative")
         if token and not token.startswith(AFTER):
-            raise InvalidParamsError("this page token is none that a gateway gave")
+            raise InvalidParamsError("invalid page token: it was not issued by a gateway")
         targets = self.of(task_id)
         rest = sorted(id for id in targets if AFTER + id > token)
         return ListTaskPushNotificationConfigsResponse(

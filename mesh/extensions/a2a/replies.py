@@ -120,7 +120,7 @@ class ReplyBuilder:
 
     def _read(self, given: Iterable[Any]) -> list[Part]:
         if rounded := doubtful_in(given):
-            log.warning("an A2A agent has sent %r, which may have lost digits: have it send a text", max(rounded))
+            log.warning("an A2A agent sent %r, which may have lost digits: have it send a string", max(rounded))
         return [*map(from_a2a, given)]
 
     def _report(self, parts: list[Part]) -> None:

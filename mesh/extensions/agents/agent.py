@@ -52,7 +52,7 @@ class Hook:
 
     def __post_init__(self) -> None:
         if not isinstance(self.on_loop, bool | None):
-            raise TypeError(f"on_loop is True or False, not {self.on_loop!r}")
+            raise TypeError(f"on_loop must be True or False, got {self.on_loop!r}")
         if self.on_loop is False and self.is_async:
             raise TypeError(
                 f"{self.name} is `async def`, so it runs on the event loop: "
@@ -137,7 +137,9 @@ class Agent:
         try:
             node = HERE.get()
         except LookupError:
-            raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
+            raise RuntimeError(
+                "agent.node is only available inside the agent's own functions, while they run"
+            ) from None
         if isinstance(node, Blocking) and not expects_coroutines(node):
             return node
         return recording(live_object(node))
@@ -195,7 +197,7 @@ class Agent:
         - ``internal``: A2A and MCP gateways neither list nor accept it. Members, clients and commands still do.
         """
         if callable(name):
-            raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
+            raise TypeError(f'a task must have a name: write @agent.task("NAME") above {name!r}')
         require("tasks", "@agent.task")
         limit = _limit(max_concurrency)
 
@@ -216,7 +218,7 @@ class Agent:
                 internal=internal,
             )
             if any((each.name, each.version) == (made.name, made.version) for each in self.tasks):
-                raise ValueError(f"the agent {self.name!r} has a task {name!r} already: give this one another version")
+                raise ValueError(f"the agent {self.name!r} already has a task {name!r}: give this one another version")
             self._check_late(name, tasks=(made.offer,))
             self.tasks.append(made)
             self._refresh()
@@ -232,7 +234,7 @@ class Agent:
         An exception is logged, and the function runs again after an increasing delay. ``on_loop``: see ``on_start``.
         """
         if not (every_s := to_seconds(seconds)) > 0:
-            raise ValueError(f"every() takes a number of seconds above 0, not {seconds!r}")
+            raise ValueError(f"every() requires a positive number of seconds, got {seconds!r}")
 
         def register(work: F) -> F:
             self.loops.append(Loop(every_s, Hook(work, on_loop)))
@@ -302,13 +304,13 @@ class Agent:
     ) -> Callable[[F], F]:
         check_word("function", name)
         if not (timeout_s := to_seconds(timeout)) > 0:
-            raise ValueError(f"a timeout is a number of seconds above 0, not {timeout!r}")
+            raise ValueError(f"timeout must be a positive number of seconds, got {timeout!r}")
 
         def register(function: F) -> F:
             if name in self.functions:
-                raise ValueError(f"the agent {self.name!r} has a function {name!r} already: give this one another name")
+                raise ValueError(f"the agent {self.name!r} already has a function {name!r}: give this one another name")
             if inspect.isgeneratorfunction(function):
-                raise TypeError(f"{function!r} is a generator; one that streams is async: write `async def`")
+                raise TypeError(f"{function!r} is a synchronous generator; to stream, write `async def`")
             parameters = Parameters(function)
             listed = offer and offer.described(function, parameters, takes_call=parameters.takes_call)
             if listed is not None:
@@ -352,5 +354,5 @@ def _add_hook(hooks: list[Hook], function: F | None, on_loop: bool | None) -> F 
 
 def _limit(given: int | None) -> int | None:
     if given is not None and (not isinstance(given, int) or given < 1):
-        raise ValueError(f"max_concurrency is a number of calls from 1, or None, not {given!r}")
+        raise ValueError(f"max_concurrency must be a positive integer or None, got {given!r}")
     return given

@@ -335,7 +335,7 @@ class Caller:
             if key in paused:
                 reason = f"the last calls of the agent {entry.name!r} have failed"
             elif entry.limit and self.scheduler.in_flight(key) >= entry.limit:
-                reason = f"the agent {entry.name!r} has as many calls as it takes"
+                reason = f"the agent {entry.name!r} is at its limit of open calls"
             elif tries.assignment is not None and not tries.assignment.allows(offer):
                 reason = f"the agent {entry.name!r} has its share of the calls"
             else:
@@ -465,7 +465,7 @@ class Caller:
     def _check_retry(self, offer: Offer, tries: _Attempts, failed: Exception, retries: int | None) -> None:
         """Return if another provider may be asked after ``failed``; else raise it."""
         if isinstance(failed, msgspec.ValidationError):
-            raise HandlerFailed(offer[0], offer[2].name, f"its answer cannot be read: {failed}") from None
+            raise HandlerFailed(offer[0], offer[2].name, f"its response cannot be read: {failed}") from None
         assert isinstance(failed, MeshError)
         tries.failed = failed
         if isinstance(failed, Busy) and tries.step_try is not None:
@@ -556,7 +556,7 @@ class Answers:
                 case [None, saved] if conversation is not None:
                     conversation.saved = saved
                 case _:
-                    raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its answer cannot be read")
+                    raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its response cannot be read")
             return await anext(self._items), None  # there is none
         except RuntimeError:
             raise  # another read is in progress, and continues
@@ -628,7 +628,7 @@ def _result(value: Any, is_parts: bool | None, returns: Any, selector: Selector)
 def _received(transfer: Transfer, offer: Offer) -> Any:
     """Return the large result that the provider has sent ahead of its answer."""
     if transfer.results.empty():
-        raise HandlerFailed(offer[0], offer[2].name, "its answer refers to a result that it has not sent")
+        raise HandlerFailed(offer[0], offer[2].name, "its response refers to a result that it has not sent")
     return transfer.results.get_nowait()
 
 

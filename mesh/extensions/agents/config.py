@@ -20,4 +20,4 @@ class ScoreWeights:
     def __post_init__(self) -> None:
         weights = (self.performance, self.match, self.free)
         if min(weights) < 0 or not 0 < sum(weights) < inf:
-            raise ValueError(f"need finite weights of 0 or more, one of them above 0, got {self}")
+            raise ValueError(f"weights must be finite, non-negative and not all zero, got {self}")

@@ -34,7 +34,7 @@ class Conversation:
         Raises ``ValueError`` if 256 messages are already queued.
         """
         if len(self.observed) >= OBSERVED_MAX:
-            raise ValueError(f"{OBSERVED_MAX} messages are noted already: call the agent, which takes them")
+            raise ValueError(f"{OBSERVED_MAX} observed messages are already queued: call the agent to deliver them")
         self.observed.append(message)
 
     def answered(self) -> None:

@@ -103,17 +103,17 @@ class Cron:
 
 def _split(text: str) -> list[str]:
     if not isinstance(text, str):
-        raise TypeError(f'cron is a text such as "0 2 * * *", not {text!r:.80}')
+        raise TypeError(f'cron must be a string such as "0 2 * * *", got {text!r:.80}')
     word = text.strip().lower()
     if word == "@reboot":
-        raise ValueError("a mesh has no reboot: use @agent.on_start to run a function when a node starts")
+        raise ValueError("@reboot is not supported: use @agent.on_start to run a function when a node starts")
     if word.startswith(("cron_tz=", "tz=")):
         raise ValueError(f'{text!r} names a time zone: give that as in timezone="Europe/Berlin"')
     if word.startswith("@") and word not in ALIASES:
         raise ValueError(f"{text!r} is not one of {', '.join(ALIASES)}")
     parts = ALIASES.get(word, word).split()
     if len(parts) != len(FIELDS):
-        raise ValueError(f'{text!r} has to have five fields, as in "0 2 * * *": minute, hour, day, month, weekday')
+        raise ValueError(f'{text!r} must have five fields, as in "0 2 * * *": minute, hour, day, month, weekday')
     return ["*" if part == "?" else part for part in parts]
 
 
@@ -124,7 +124,7 @@ def _field(text: str, name: str, least: int, most: int, pick: int) -> set[int]:
     for part in text.split(","):
         span, _, step = part.partition("/")
         if step and not (step.isdecimal() and int(step)):
-            raise ValueError(f"the step of {part!r} has to be a number above 0")
+            raise ValueError(f"the step of {part!r} must be a positive integer")
         first, sign, last = span.partition("~" if "~" in span else "-")
         if span == "*":
             low, high = least, most
@@ -146,7 +146,7 @@ def _number(text: str, name: str, least: int, most: int) -> int:
         return names.index(text[:3]) + least
     if not text.isdecimal() or not least <= int(text) <= most:
         words = f", or {names[0]} to {names[-1]}" if names else ""
-        raise ValueError(f"the {name} is a number from {least} to {most}{words}, not {text!r}")
+        raise ValueError(f"the {name} must be a number from {least} to {most}{words}, got {text!r}")
     return int(text)
 
 

@@ -72,7 +72,7 @@ class Host:
         self._context.rights.require(PROVIDE)
         self._context.rights.require(Need("namespace", agent.namespace))
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
-            raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
+            raise ValueError(f"this node already has an agent {agent.name!r} in the namespace {agent.namespace!r}")
         if agent.private and not self._context.rights.is_private(agent.namespace):
             raise NotPrivate(agent.namespace)
         check_listable(agent.entry(), [each.entry() for each in self.runners])

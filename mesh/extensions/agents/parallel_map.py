@@ -103,7 +103,7 @@ class ParallelMap:
         self._concurrency = concurrency
         self._size = 1 if batch is None else batch
         if self._size < 1:
-            raise ValueError(f"a batch has at least one item, not {batch!r}")
+            raise ValueError(f"batch must be a positive integer, got {batch!r}")
         self._starts = range(0, len(items), self._size)  # of the batches that were never taken
         self._returned: deque[_Batch] = deque()  # these are taken first
         self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
@@ -222,7 +222,7 @@ class ParallelMap:
         count = len(batch.items)
         if not isinstance(results, list) or len(results) != count:
             raise ValueError(
-                f"{self._selector.capability!r} was given {count} items and has to return a list of as many"
+                f"{self._selector.capability!r} was given {count} items and must return a list of that length"
             )
         self._note_progress(batch)
         assert batch.offer is not None

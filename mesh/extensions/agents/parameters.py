@@ -90,7 +90,7 @@ class Parameters:
             self.result = converter_of(returned).schema(for_results=True)
         except TypeError as wrong:
             text = str(wrong).split("\n")[0]
-            raise TypeError(f"no arguments can be checked against the annotations of {function!r}: {text}") from None
+            raise TypeError(f"cannot validate arguments against the annotations of {function!r}: {text}") from None
         for name in [] if self._single else [each for each, _, *has_default in fields if has_default]:
             default, part = parameters[name].default, self.schema["properties"][name]
             if isinstance(default, int | float) or "enum" in part:  # callers see the schema, and a text may be a secret
@@ -228,7 +228,7 @@ def _hints(function: Callable[..., Any]) -> dict[str, Any]:
         return get_type_hints(function, include_extras=True)
     except NameError as wrong:
         raise TypeError(
-            f"an annotation of {function!r} is not known: {wrong}; define or import the type where the module begins"
+            f"cannot resolve an annotation of {function!r}: {wrong}; define or import the type at module level"
         ) from None
 
 

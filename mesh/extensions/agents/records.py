@@ -30,7 +30,7 @@ def check_word(what: str, name: str) -> str:
     """Return ``name`` if it is valid for an agent, a namespace or a function. Raises ``ValueError``."""
     if not isinstance(name, str) or not 0 < len(name) <= WORD_CHARS_MAX or not name.isprintable() or "/" in name:
         raise ValueError(
-            f"a name of {what} has 1 to {WORD_CHARS_MAX} printable characters and no '/', not {name!r:.80}"
+            f"the name of {what} must have 1 to {WORD_CHARS_MAX} printable characters and no '/', got {name!r:.80}"
         )
     return name
 
@@ -128,7 +128,7 @@ def check_listable(entry: AgentEntry, others: list[AgentEntry], refusal: str = "
         if count > CAPABILITIES_MAX:
             raise ValueError(f"{refusal}: it has {count} {what}, and the limit is {CAPABILITIES_MAX}. Split it in two")
     if len(others) >= AGENTS_MAX:
-        raise ValueError(f"{refusal}: a node has at most {AGENTS_MAX} agents. Run it on another node")
+        raise ValueError(f"{refusal}: a node can have at most {AGENTS_MAX} agents. Run it on another node")
     try:
         msgspec.convert(encode([entry])[0], AgentEntry)
     except (msgspec.ValidationError, TypeError, ValueError, OverflowError) as wrong:

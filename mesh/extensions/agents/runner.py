@@ -165,9 +165,9 @@ class Runner:
         if not (self._is_warm and self._is_healthy):
             return f"the agent {self.agent.name!r} is not ready"
         if self.agent.max_concurrency is not None and self.running >= self.agent.max_concurrency:
-            return f"the agent {self.agent.name!r} has as many calls as it takes"
+            return f"the agent {self.agent.name!r} is at its limit of open calls"
         if function.limit is not None and self._running[function.name] >= function.limit:
-            return f"{function.name!r} has as many calls as it takes"
+            return f"{function.name!r} is at its limit of open calls"
         return None
 
     def _invalid(self, wrong: ArgumentsRefused) -> list[Any]:
@@ -291,7 +291,7 @@ class Runner:
         try:
             ask = msgspec.convert(request.body, Ask)
         except msgspec.ValidationError as wrong:
-            raise ArgumentsRefused(f"this is no call of an agent: {wrong}") from None
+            raise ArgumentsRefused(f"malformed agent call: {wrong}") from None
         SERVES_STEP.set(ask.is_in_step)
         if ask.is_large:
             try:

@@ -72,18 +72,18 @@ def declare(
     timeout, stalled, keep_s = to_seconds(timeout), to_seconds(stalled), to_seconds(keep)
     for what, seconds in (("timeout", timeout), ("stalled", stalled), ("keep", keep_s)):
         if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
-            raise ValueError(f"{what} is a number of seconds above 0, a timedelta or None, not {seconds!r}")
+            raise ValueError(f"{what} must be a positive number of seconds, a timedelta or None, got {seconds!r}")
     if not isinstance(retries, int) or retries < 0:
-        raise ValueError(f"retries is a number of attempts from 0, not {retries!r}")
+        raise ValueError(f"retries must be a non-negative integer, got {retries!r}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
+        raise TypeError(f"{function!r} is a generator: a task must return its result; use `ctx.emit` to stream")
     parameters, text = Parameters(function, BaseTaskContext), None if version is None else str(version) or None
     if parameters.lacks_context:
         log.warning(
             "`ctx` of the task %r is an ordinary argument: annotate it as `TaskContext` to get the context", name
         )
     if cron is None and (arguments is not None or timezone != "UTC"):
-        raise ValueError(f"timezone= and arguments= belong to a schedule: give the task {name!r} cron= too")
+        raise ValueError(f"timezone= and arguments= require a schedule: give the task {name!r} cron= too")
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
     schedule = None if cron is None else _schedule(name, cron, timezone)
     offer = Capability(

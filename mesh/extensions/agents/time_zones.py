@@ -14,7 +14,7 @@ def zone_of(given: str | tzinfo) -> tzinfo:
             return given
         given = str(given)  # a zone of pytz has a wrong offset in the constructor of ``datetime``
     if not isinstance(given, str):
-        raise TypeError(f'timezone is a name such as "Europe/Berlin", or a `ZoneInfo`, not {given!r:.80}')
+        raise TypeError(f'timezone must be a name such as "Europe/Berlin" or a `ZoneInfo`, got {given!r:.80}')
     if given.upper() == "UTC":
         return UTC
     if given == "localtime":

@@ -44,7 +44,7 @@ class Archiver:
         context.on_exit(self.local.close)
         self.collector = Collector(context, self.local, self.losses)
         self._has_tried_database = False  # in the hand-over
-        self._why_left = "the time was over"  # unless the hand-over ends before its deadline
+        self._why_left = "timed out"  # unless the hand-over ends before its deadline
         self.transfer = HandOver(context, self.local, self.collector)
         self.database: Database | None = None
         self.forwarder: Forwarder | None = None
@@ -134,7 +134,7 @@ class Archiver:
             if await self.transfer.give():
                 return Round(1)
             await self.collector.flush()
-            self._why_left = "no member took them" if self.transfer.was_refused else ""
+            self._why_left = "no member accepted them" if self.transfer.was_refused else ""
         except StorageFault as fault:
             self._why_left = str(fault)
         return Round(0)
@@ -163,6 +163,6 @@ class Archiver:
             except TimeoutError:
                 if database.sent == sent:
                     log.warning(
-                        "%s lacks this node's last rows. Other members send them, or its next run", database.url
+                        "%s lacks this node's last rows. Other members or its next run will send them", database.url
                     )
                     return

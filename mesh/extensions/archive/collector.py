@@ -96,7 +96,7 @@ class Collector:
     def add(self, item: Item) -> None:
         """Archive it with the next batch."""
         if self._waiting_bytes > WAITING_BYTES_MAX:
-            self._losses.add(1, "too much waits for this node's archive. Check its disk")
+            self._losses.add(1, "the write queue of this node's archive is full. Check its disk")
             self._sweep_soon()
         else:
             self._items.append(item)

@@ -22,4 +22,4 @@ class ArchiveConfig:
 
     def __post_init__(self) -> None:
         if not self.keep_s > 0 or self.bytes_max < 1 << 20:
-            raise ValueError(f"need keep_s > 0 and bytes_max of at least 1 MiB, got {self}")
+            raise ValueError(f"keep_s must be positive and bytes_max at least 1 MiB, got {self}")

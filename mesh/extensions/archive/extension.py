@@ -46,7 +46,7 @@ class ArchiveExtension(Extension):
     ) -> None:
         """Raises ``ValueError``, ``TypeError`` and ``MissingExtra``."""
         if calls not in (False, True, "bodies"):
-            raise ValueError(f'archive_calls is True, False or "bodies", not {calls!r:.80}')
+            raise ValueError(f'archive_calls must be True, False or "bodies", got {calls!r:.80}')
         mirrors = (mirror,) if isinstance(mirror, str) else tuple(dict.fromkeys(mirror))
         for each in mirrors:
             if not isinstance(each, str) or not each or each.startswith(OWN_SPACES):
@@ -58,7 +58,7 @@ class ArchiveExtension(Extension):
 
             self._wanted, self._target = True, Target.of(archive)
         if (mirrors or calls) and self._wanted is False:
-            raise ValueError("the archive is off, so it cannot take mirrors or calls: turn it on, or leave those out")
+            raise ValueError("the archive is off, so it cannot store mirrors or calls: turn it on, or omit those")
         if self._target is None and data is None and (mirrors or (calls and not self._wanted)):
             raise ValueError("mirrors and calls need an archive: give the node a data directory or an archive's URL")
         self._data, self._mirrors, self._calls = data, mirrors, calls
@@ -86,7 +86,7 @@ class ArchiveExtension(Extension):
             metrics.computed("counter", name, description, (), lambda: {(): read(figure)()})
 
         metrics = context.metrics
-        metrics.gauge("archive_bytes", "Disk that this node's own archive uses.", read(lambda it: it.local.size))
+        metrics.gauge("archive_bytes", "Disk space used by this node's own archive.", read(lambda it: it.local.size))
         metrics.gauge(
             "archive_unsent",
             "Tasks and calls that this node has not sent to its database yet.",

@@ -35,11 +35,11 @@ STATES = {
     "key": ("present", "deleted"),
 }
 EXPECTED = {
-    "kind": 'kind is "task", "event", "call" or "key"',
-    "id": "id is text, such as task.id",
-    "name": "name is text or None",
-    "states": "state is a text or a list of texts",
-    "limit": "limit is a whole number from 1, or None for all rows",
+    "kind": 'kind must be "task", "event", "call" or "key"',
+    "id": "id must be a string, such as task.id",
+    "name": "name must be a string or None",
+    "states": "state must be a string or a list of strings",
+    "limit": "limit must be a positive integer, or None for all rows",
 }
 
 
@@ -77,7 +77,7 @@ def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = N
         fields["since_ms"] = valid_time(round(since.timestamp() * 1000))
     elif isinstance(since, int | float) and TIMESTAMP_LEAST_S <= since < inf:
         if 1000 * since > TIME_MS_MAX:
-            raise ValueError(f"since is in seconds, as from time.time(), and {since!r:.80} is too large for that")
+            raise ValueError(f"since must be in seconds, as from time.time(); {since!r:.80} is too large")
         fields["since_ms"] = int(1000 * since)
     elif since is not None:
         fields["since_ms"] = valid_time(now_ms - round(1000 * seconds("since", since)))
@@ -88,9 +88,9 @@ def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = N
             raise ValueError(f"{EXPECTED.get(name, f'{name} is a time or position')}, not {given!r:.80}") from None
     query = _validated(fields)
     if query.kind in STATES and (wrong := [each for each in query.states if each not in STATES[query.kind]]):
-        raise ValueError(f"no archived {query.kind} is {wrong[0]!r:.80}: use one of {', '.join(STATES[query.kind])}")
+        raise ValueError(f"invalid {query.kind} state {wrong[0]!r:.80}: use one of {', '.join(STATES[query.kind])}")
     if query.kind == "event" and not query.id:
-        raise ValueError("events are read for one task: give its id")
+        raise ValueError("events can only be read for one task: give its id")
     return query
 
 

@@ -129,7 +129,7 @@ class LocalArchive:
     def _move_aside(self) -> None:
         self._disconnect()
         if self._path is not None:
-            log.warning("%s is damaged. It is renamed to %s.broken, and a new one is begun", self._path, FILE)
+            log.warning("%s is damaged. Renaming it to %s.broken and creating a new one", self._path, FILE)
             for suffix in ("", "-wal", "-shm"):
                 with suppress(OSError):
                     Path(f"{self._path}{suffix}").replace(f"{self._path}.broken{suffix}")

@@ -109,7 +109,7 @@ async def _write(collection: Any, writes: list[Any]) -> list[Any]:
     try:
         await collection.bulk_write(writes, ordered=False)
     except InvalidDocument as refused:
-        raise RowRefused(f"{type(refused).__name__}: a document may have 16 MiB") from None
+        raise RowRefused(f"{type(refused).__name__}: a document must be at most 16 MiB") from None
     except BulkWriteError as failed:
         errors = failed.details["writeErrors"]
         for each in (*failed.details["writeConcernErrors"], *errors):

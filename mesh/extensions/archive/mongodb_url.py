@@ -42,7 +42,7 @@ class MongoUrl:
         if url.key is not None:
             raise url.invalid("has key=", "Put the certificate and its key into one file, and give that as cert=")
         if not re.fullmatch(r'[^/\\. "$\0]{0,63}', url.path):
-            raise url.invalid("has an invalid name of a database", "Use letters, digits, _ and -")
+            raise url.invalid("has an invalid database name", "Use letters, digits, _ and -")
         self._place = f"{url.scheme}://{_hosts(url)}/{quote(url.path, safe='')}"
         self._checks = {name: url.flag(name) for name in TLS_CHECKS if name in url.options}
         cacert = url.cacert or url.file("tlsCAFile")

@@ -36,7 +36,9 @@ async def _read_own_file(url: Url, query: ArchiveQuery) -> ArchiveList | None:
     path = path_of(url)
     try:
         if not path.is_file():
-            raise AdapterError(f"{path} is no file", "Check the path; an absolute one has four slashes after sqlite:")
+            raise AdapterError(
+                f"{path} is not a file", "Check the path; an absolute one has four slashes after sqlite:"
+            )
         with closing(connect(path)) as db:
             return await read_pages(query, find) if query.kind != "key" and has_table(db, local.TABLE) else None
     except (OSError, sqlite3.Error) as failed:

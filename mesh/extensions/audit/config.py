@@ -16,4 +16,4 @@ class AuditConfig:
 
     def __post_init__(self) -> None:
         if self.bytes_max < 64 << 10:
-            raise ValueError(f"need bytes_max of at least 64 KiB, got {self}")
+            raise ValueError(f"bytes_max must be at least 64 KiB, got {self}")

@@ -45,7 +45,7 @@ def directories_in(data: Path) -> dict[str, Path]:
     with explained(f"read {data}"):
         found = [data] if is_data_directory(data) else sorted(filter(is_data_directory, data.glob("[!.]*")))
     if not found:
-        raise BackupError(f"{data} is no data directory that this user can read. Give the folder that has state.db")
+        raise BackupError(f"{data} is not a data directory that this user can read. Give the folder that has state.db")
     return {unquote(directory.absolute().name): directory for directory in found}
 
 

@@ -102,9 +102,9 @@ class Blobs:
         raises ``MeshUnreachable``.
         """
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
-            raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
+            raise ValueError(f"copies must be an integer from 1 to {COPIES_MAX}, got {copies!r}")
         if (keep := to_seconds(keep)) is not None and not keep > 0:
-            raise ValueError(f"keep is a number of seconds above 0, or None, not {keep!r}")
+            raise ValueError(f"keep must be a positive number of seconds or None, got {keep!r}")
         return await self._put(as_stream(data), copies, keep)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
@@ -317,5 +317,5 @@ def name_of(ref: BlobRef | str) -> str:
     id = str(ref)
     if not is_name(id):
         hint = "; annotate the step or parameter as `BlobRef`, or pass `str(ref)`" if isinstance(ref, dict) else ""
-        raise ValueError(f"the text of a blob is like {Fingerprint()}, not {id!r:.80}{hint}")
+        raise ValueError(f"a blob reference must look like {Fingerprint()}, got {id!r:.80}{hint}")
     return id

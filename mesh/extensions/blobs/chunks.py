@@ -58,12 +58,12 @@ def unpack(part: bytes) -> bytes:
     if part[:1] == PLAIN:
         return part[1:]
     if part[:1] != PACKED:
-        raise ValueError("a part begins with a mark")
+        raise ValueError("a part must begin with a format byte")
     unpacking = zlib.decompressobj()
     try:
         data = unpacking.decompress(part[1:], CHUNK_BYTES)
     except zlib.error as wrong:
         raise ValueError(f"a part cannot be decompressed: {wrong}") from None
     if not unpacking.eof:
-        raise ValueError("a part is larger than parts are")
+        raise ValueError("a part exceeds the maximum size")
     return data

@@ -91,4 +91,4 @@ async def locate(shard: Shard, id: str) -> Header:
     placement.require_members(id)
     if shard.context.joining.misses_mesh():
         raise KeepersUnreachable(id, [], UNREACHED)
-    raise UnknownBlob(id, "" if best is None else "it was not sent to its end")
+    raise UnknownBlob(id, "" if best is None else "its upload was not completed")

@@ -91,7 +91,7 @@ class Scrubber:
             self._has_work.clear()
             await self._restore_damaged()
             for id in sorted(self._store.damaged - self._unrepairable):
-                log.warning("%s cannot be repaired now: put the data again, or start the members that are away", id)
+                log.warning("%s cannot be repaired now: put the data again, or start the offline members", id)
             self._unrepairable = {*self._store.damaged}
 
     async def _restore_damaged(self) -> None:

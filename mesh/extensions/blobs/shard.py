@@ -111,7 +111,7 @@ class Shard:
     async def _ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
         await self.loaded.wait()
         if self.placement.is_leaving and not all(isinstance(each, Read) for each in requests):
-            raise Closed("writing to this keeper", "the node stops")  # also for an offer: its copies do not count
+            raise Closed("writing to this keeper", "the node is stopping")  # also for an offer: its copies do not count
         return await self.keeper.ask(requests, asker)
 
     def _on_tombstone(self) -> None:
@@ -140,7 +140,7 @@ class Shard:
                 if self.repair.is_due:
                     await self.repair.sweep()
             except MeshError as wrong:
-                log.warning("repairing copies failed, and is tried again soon: %s", wrong)
+                log.warning("repairing copies failed; retrying soon: %s", wrong)
 
     async def _on_list(self, batch: Request[str]) -> AsyncIterator[bytes]:
         await self.loaded.wait()

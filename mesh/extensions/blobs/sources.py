@@ -40,7 +40,7 @@ class Bytes(Source):
             self._data = memoryview(data).cast("B")
         except TypeError:
             kind = type(data).__name__
-            text = f"a blob is bytes, the path of a file, a binary file object or an iterator of bytes, not {kind}"
+            text = f"a blob must be bytes, a file path, a binary file object or an iterator of bytes, not {kind}"
             raise TypeError(text) from None
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
@@ -142,8 +142,8 @@ def _checked(part: Any) -> Any:
     try:
         return memoryview(part).tobytes()
     except TypeError:
-        remedy = 'open a file with "rb", and encode a text'
-        raise TypeError(f"the parts of a blob are bytes, not {type(part).__name__}: {remedy}") from None
+        remedy = 'open files with "rb", and encode strings'
+        raise TypeError(f"the parts of a blob must be bytes, not {type(part).__name__}: {remedy}") from None
 
 
 async def evenly(data: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:

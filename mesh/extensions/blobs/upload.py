@@ -194,7 +194,7 @@ class Upload:
                 part = await anext(parts, None) or b""
                 again.add(part)
                 if seq == count and (str(again) != self._id or await anext(parts, None) is not None):
-                    raise ValueError("the data changed while it was sent; nothing was kept. Put it again")
+                    raise ValueError("the data changed while it was sent; nothing was stored. Put it again")
                 yield pack(part) if len(part) <= SMALL_BYTES else await self._context.offload(partial(pack, part))
 
     async def _send(self, targets: list[NodeId]) -> None:

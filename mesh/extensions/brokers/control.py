@@ -32,6 +32,6 @@ class DismissRoute(ControlRequest, frozen=True, tag="route-dismiss"):
         if not matches or not self.route:
             raise NotSo(f"no stopped route has {self.route!r:.200} in its name: `gossamer routes` lists them")
         if len(matches) > 1:
-            raise NotSo(f"{len(matches)} stopped routes have {self.route!r:.200} in their names: give more of one")
+            raise NotSo(f"{len(matches)} stopped routes have {self.route!r:.200} in their names: be more specific")
         await bridges.dismiss(matches[0])
         return matches[0]

@@ -104,7 +104,7 @@ class Ends:
         is_inbound = _is_broker(source, "source")
         if is_inbound == _is_broker(target, "target"):
             raise ValueError(
-                "a route has one end in a broker and one in the mesh: give a URL, and task:, call: or topic:"
+                "a route must have one end in a broker and one in the mesh: give a URL, and task:, call: or topic:"
             )
         outer = source if is_inbound else target
         inner = target if is_inbound else source
@@ -119,7 +119,7 @@ class Ends:
                 )
             return cls(broker, mesh, is_inbound, None, rejects_at_source=True)
         if not isinstance(rejected, Broker) and not is_url(rejected):
-            raise ValueError("dead letters go to a broker: give a URL such as redis://HOST?stream=rejected")
+            raise ValueError("dead letters must go to a broker: give a URL such as redis://HOST?stream=rejected")
         dead, _ = _broker_end(rejected)
         if dead.mark == broker.mark:
             raise ValueError(f"dead letters cannot go to {broker}, which the route itself uses: name another place")

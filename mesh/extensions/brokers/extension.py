@@ -103,7 +103,7 @@ class BridgesExtension(Extension):
         if len(self._routes) >= ROUTES_MAX:
             self._routes = {name: each for name, each in self._routes.items() if each.is_running}
         if len(self._routes) >= ROUTES_MAX:
-            raise ValueError(f"a node runs at most {ROUTES_MAX} routes: run this one on another node")
+            raise ValueError(f"a node can run at most {ROUTES_MAX} routes: run this one on another node")
         inside = self.context.within(self._namespace_of(ends.mesh))
         with outside_spans():
             route = self._routes[str(ends)] = Route(self.context, ends, self._table(inside))

@@ -26,7 +26,7 @@ REPORT_EVERY_S = 1.0  # at most one event of a kind in this time; the counts hav
 FIRST_VALID_S = 0.05  # how long an answer of the table is used
 REJECTIONS = "gossamer-rejections"  # a header: how often the message has become a dead letter
 REJECTIONS_MAX = 100  # a route stops at each multiple, so it can start again with that message still in its source
-ADD_REJECTED = "Give the route a place for such messages: --rejected URL, or rejected=URL in node.bridge"
+ADD_REJECTED = "Give the route a dead-letter target: --rejected URL, or rejected=URL in node.bridge"
 
 
 @dataclass(slots=True)

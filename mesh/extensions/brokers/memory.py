@@ -166,7 +166,7 @@ class MemoryBroker(Broker):
         server = self._server
         if len(server.records) >= RECORDS_MAX:
             if self.is_durable:
-                raise OverflowError(f"the queue holds {RECORDS_MAX} records, and takes no more")
+                raise OverflowError(f"the queue is full ({RECORDS_MAX} records)")
             del server.records[server.count - RECORDS_MAX]
         server.records[server.count] = record
         server.count += 1

@@ -52,8 +52,8 @@ PLAIN_HEADERS = frozenset((*TRACE, b"content-type", b"via", ID.encode(), SUBJECT
 HEADERS_CHANNEL = "gossamer.headers:"
 
 _REMEDIES = {
-    "WRONGTYPE": "That key is no stream, and lists are not supported. Name another one in stream=",
-    "DB index is out of range": "Give a lower number of a database in the path of the URL",
+    "WRONGTYPE": "That key is not a stream, and lists are not supported. Name another one in stream=",
+    "DB index is out of range": "Give a lower database number in the path of the URL",
     "'maxmemory'": "The server's memory is full. Trim its streams, or raise maxmemory",
     "permissions": "Allow the key or channel, and +@stream +@pubsub +@transaction +@connection +eval +time",
     "read only replica": "Name the primary server in the URL",

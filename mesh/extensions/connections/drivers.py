@@ -54,4 +54,4 @@ def load(home: str, what: str) -> Any:
         if not extra:
             raise
         reason = f"{what} needs a client library that cannot be imported ({missing})"
-        raise MissingExtra(reason, f"Install it: pip install 'gossamer[{extra}]'") from None
+        raise MissingExtra(reason, f"Run pip install '.[{extra}]' in the gossamer checkout") from None

@@ -49,14 +49,14 @@ class RedisUrl:
             self._host = f"/{url.path}"
             number = "0"
         if not (number.isascii() and number.isdecimal()):
-            raise url.invalid("has a path that is not the number of a database", "Write redis://HOST/0")
+            raise url.invalid("has a path that is not a database number", "Write redis://HOST/0")
         self.database = url.integer("db", url.integer("virtual_host", int(number)))
         self._files = {name: url.file(name) for name in TLS_FILES}
         self._checks_certificate = not url.choice("ssl_cert_reqs", REQUIREMENTS).endswith("none")
         self._checks_name = url.flag("ssl_check_hostname", self._checks_certificate)
         self._has_tls = url.has_tls or url.flag("ssl") or any(name in url.options for name in TLS_OPTIONS)
         if not self._checks_certificate and (self._checks_name or url.cacert or self._files["ssl_ca_certs"]):
-            raise url.invalid("has ssl_cert_reqs=none, but also asks for a check", "Remove one of the two")
+            raise url.invalid("has ssl_cert_reqs=none, but also asks for verification", "Remove one of the two")
         if self._has_tls and is_socket(self._host):
             raise url.invalid("needs TLS, which a Unix socket does not have", "Remove the options for TLS")
         self.connection_class: Any = UnixDomainSocketConnection if is_socket(self._host) else _TcpConnection

@@ -29,7 +29,7 @@ PAUSE_MAX_S = 5.0
 REASON_CHARS_MAX = 300
 
 CHECK_SERVER = "Check that the server runs, and its address, password and TLS in the URL"
-CHECK_CERTIFICATE = "Give its authority as cacert=FILE in the URL, and use a host name that the certificate has"
+CHECK_CERTIFICATE = "Give its CA as cacert=FILE in the URL, and use a host name that matches the certificate"
 
 log = logging.getLogger("gossamer.adapters")
 

@@ -22,7 +22,7 @@ ASKED_MAX = 64  # members at a time
 def moving(present: str, target: str) -> Danger:
     losses = [
         f"the mesh uses {present}, and will use only {target}. No keys or locks are copied",
-        "fencing tokens can fall, and holders work beside the next ones until their renewal: stop them first",
+        "fencing tokens can decrease, and old and new lock holders can overlap: stop the holders first",
     ]
     return Danger("consensus.moved", {"to": target}, losses)
 

@@ -27,7 +27,7 @@ GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
     "term": ("The term of this voter.", lambda each: each.raft.term),
     "commit_index": ("The last entry that this voter knows as committed.", lambda each: each.raft.commit),
     "voters": ("The number of voters, as this voter knows it.", lambda each: len(each.raft.config.voters)),
-    "voter_failed": ("1 if this voter takes no part, because of its disk.", lambda each: bool(each.problem)),
+    "voter_failed": ("1 if a disk problem keeps this voter from participating.", lambda each: bool(each.problem)),
 }
 
 
@@ -69,7 +69,7 @@ class ConsensusExtension(Extension):
         )
         metrics.gauge(
             "consensus_groups",
-            "Groups of voters in the mesh. More than one were founded apart, and decide nothing.",
+            "Raft groups in the mesh. If several were bootstrapped separately, none serves requests.",
             lambda: len(self.group.directory.groups) if self.is_bootstrapped else 0,
         )
         metrics.queue(

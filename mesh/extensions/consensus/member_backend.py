@@ -90,7 +90,9 @@ class MemberBackend(Backend):
         stores = self._consensus.stores()
         if len(stores) > 1:
             listed = " and ".join(map(self._choices.describe, sorted(stores)))
-            raise ConsensusRefused(f"this mesh uses both {listed}, so two could hold one lock. Keep one with {USE}")
+            raise ConsensusRefused(
+                f"this mesh uses both {listed}, so a lock could have two holders. Keep one with {USE}"
+            )
         return await self._etcd_access().backend_for(stores, timeout)
 
     async def _check_id(self) -> str:
@@ -192,7 +194,7 @@ class MemberBackend(Backend):
 
         if target != VOTERS:
             if self._consensus.url is None:
-                raise ConsensusRefused("this node was given no etcd. Choose one that runs with `--consensus URL`")
+                raise ConsensusRefused("this node has no etcd URL. Choose a node that runs with `--consensus URL`")
             target = EtcdUrl.parse(self._consensus.url).public
         present = " and ".join(map(self._choices.describe, sorted(self._consensus.stores() or {VOTERS})))
         return moving(present, target)

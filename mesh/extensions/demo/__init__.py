@@ -9,7 +9,7 @@ MANIFEST = Manifest(
             "demo",
             "command:demo",
             "Start here",
-            summary="Three real nodes here: cut, healed, killed, recovered.",
+            summary="Watch three local nodes survive a partition and a crash.",
             before="up",
         ),
     ),

@@ -70,7 +70,7 @@ class Reporter:
         took = self._loop.time() - self._began
         if self._out.json:
             self._out.value({"event": "done", "ok": True, "steps": self.steps, "seconds": round(took, 3)})
-        self.say(f"\nEvery one of {self.steps} steps held, in {took:.1f} s. Your turn: {_as_typed()} up")
+        self.say(f"\nAll {self.steps} steps passed in {took:.1f} s. Your turn: {_as_typed()} up")
 
 
 def _as_typed() -> str:
@@ -95,30 +95,30 @@ async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
     await reporter.step("one adds to a set, one writes a map", lambda: _set_and_map(ben, cal))
     # a set reads in canonical order: of its elements' bytes, so shorter words come first
     shared = {"visits": 6, "colours": ["red", "green"], "lights": {"hall": "on", "porch": "off"}}
-    await reporter.step("all three read the same, and their digests are equal", lambda: _agree(all_nodes, shared))
+    await reporter.step("all three read the same values, and their digests match", lambda: _agree(all_nodes, shared))
 
-    reporter.chapter("cut", "ann is cut off from ben and cal: each refuses the other's links.")
-    await reporter.step("the links are cut", lambda: _partition([ann], [ben, cal]))
-    await reporter.step("each side reports the other as gone", lambda: _seen_down([ann], [ben, cal]))
-    await reporter.step("both sides go on writing, also to the same keys", lambda: _write_apart(ann, ben, cal))
-    await reporter.step("and do not see each other's writes: the cut is real", lambda: _apart(ann, ben, cal))
+    reporter.chapter("cut", "A network partition separates ann from ben and cal.")
+    await reporter.step("deny lists block the links between the two sides", lambda: _partition([ann], [ben, cal]))
+    await reporter.step("each side reports the other as down", lambda: _seen_down([ann], [ben, cal]))
+    await reporter.step("both sides keep writing, even to the same keys", lambda: _write_apart(ann, ben, cal))
+    await reporter.step("neither side sees the other's writes", lambda: _apart(ann, ben, cal))
 
-    reporter.chapter("heal", "The deny lists are lifted. The replicas merge without a leader.")
+    reporter.chapter("heal", "The partition heals. The replicas converge without a leader.")
     await reporter.step("all three list each other as alive again", lambda: _heal(all_nodes))
     joined = {
         "visits": 6 + 100 + 20 + 3, "colours": ["red", "blue", "green", "yellow"],
         "lights": {"attic": "on", "hall": "on", "porch": "off", "shed": "on"},
     }  # fmt: skip
-    await reporter.step("nothing of either side is lost: 6 + 100 + 20 + 3 = 129", lambda: _agree(all_nodes, joined))
+    await reporter.step("no write is lost: 6 + 100 + 20 + 3 = 129", lambda: _agree(all_nodes, joined))
 
     reporter.chapter("kill", "ben counts as fast as it can, and is killed with -9 while it writes.")
     acknowledged = await reporter.step(
         "{} increments were acknowledged, then kill -9", lambda: _kill_while_writing(ben)
     )
-    await reporter.step("ann and cal notice that ben is gone", lambda: _seen_down([ben], [ann, cal], both_ways=False))
-    await reporter.step("and go on without it", lambda: _write(cal, "incr", key="visits", amount=1))
+    await reporter.step("ann and cal detect that ben is down", lambda: _seen_down([ben], [ann, cal], both_ways=False))
+    await reporter.step("and continue without it", lambda: _write(cal, "incr", key="visits", amount=1))
 
-    reporter.chapter("recover", "ben starts again with the same data directory.")
+    reporter.chapter("recover", "ben restarts with the same data directory.")
     before = ben.id
     await reporter.step("it is ready, with the same identity", lambda: _restarted(ben, before))
     await reporter.step("all three list each other as alive", lambda: _all_alive(all_nodes))
@@ -126,7 +126,7 @@ async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
         "every acknowledged increment is on all three: {}", lambda: _recovered(all_nodes, acknowledged)
     )
     await reporter.step(
-        "all three read the same, and their digests are equal",
+        "all three read the same values, and their digests match",
         lambda: _agree(all_nodes, {**joined, "visits": 130, "kept": total}),
     )
     await failover(reporter, cluster, ann)
@@ -143,13 +143,13 @@ async def _started(nodes: Sequence[NodeProcess]) -> None:
 async def _restarted(node: NodeProcess, before: str) -> None:
     await node.start()
     if node.id != before:
-        raise StepFailed(f"{node.name} came back as {node.id}, it was {before}")
+        raise StepFailed(f"{node.name} restarted with the id {node.id}, expected {before}")
 
 
 async def _until(what: str, holds: Callable[[], Awaitable[Any]], describe: Callable[[], Awaitable[Any]]) -> Any:
     found = await eventually(holds, WAIT_S)
     if not found:
-        raise StepFailed(f"not within {WAIT_S:.0f} s: {what}; the nodes say {await describe()}")
+        raise StepFailed(f"timed out after {WAIT_S:.0f} s: {what}; the nodes report {await describe()}")
     return found
 
 
@@ -163,7 +163,7 @@ async def _all_alive(nodes: Sequence[NodeProcess]) -> None:
     async def holds() -> bool:
         return all(view == wanted for view in (await _views(nodes)).values())
 
-    await _until("all see all alive", holds, lambda: _views(nodes))
+    await _until("all nodes list each other as alive", holds, lambda: _views(nodes))
 
 
 async def _write(node: NodeProcess, do: str, **fields: Any) -> None:
@@ -214,7 +214,9 @@ async def _seen_down(one: Sequence[NodeProcess], other: Sequence[NodeProcess], *
         views = await _views(list({here.name: here for here, _ in pairs}.values()))
         return all(views[here.name].get(away.name) == "down" for here, away in pairs)
 
-    await _until("each side has the other down", holds, lambda: _views(list({h.name: h for h, _ in pairs}.values())))
+    await _until(
+        "each side reports the other as down", holds, lambda: _views(list({h.name: h for h, _ in pairs}.values()))
+    )
 
 
 async def _write_apart(ann: NodeProcess, ben: NodeProcess, cal: NodeProcess) -> None:
@@ -277,7 +279,7 @@ async def _recovered(nodes: Sequence[NodeProcess], acknowledged: int) -> int:
         counts = {dump["value"].get("kept", 0) for dump in await _dumps(nodes)}
         return next(iter(counts)) if len(counts) == 1 and counts <= {acknowledged, acknowledged + 1} else None
 
-    found: int = await _until(f"{acknowledged} (or one more, unanswered)", holds, lambda: _values(nodes))
+    found: int = await _until(f"{acknowledged} (or one more, unacknowledged)", holds, lambda: _values(nodes))
     return found
 
 
@@ -318,15 +320,15 @@ async def play(out: Output) -> None:
 
 
 @click.command(cls=Command)
-@click.option("--json", "as_json", is_flag=True, help="Print each step as JSON, one a line.")
+@click.option("--json", "as_json", is_flag=True, help="Print each step as a line of JSON.")
 @click.option(
     "--web", metavar="[HOST:PORT]", is_flag=False, flag_value=ADDRESS,
-    help=f"Keep five nodes running instead, with a page on which you watch and break them. Default: {ADDRESS}.",
+    help=f"Keep five nodes running, with a web page to watch them and inject faults. Default: {ADDRESS}.",
 )  # fmt: skip
 def demo(as_json: bool, web: str | None) -> int:
-    """Three real nodes on this machine: cut, healed, killed, recovered; then a task that outlives its process.
+    """Watch three local nodes survive a partition and a crash, and a task outlive its process.
 
-    Exit 0 only if every step held.
+    Exit 0 only if every step passed.
     """
     out = Output(json=as_json)
     try:
@@ -336,6 +338,6 @@ def demo(as_json: bool, web: str | None) -> int:
             out.value({"event": "done", "ok": False, "text": failed.text})
         raise
     except (KeyboardInterrupt, asyncio.CancelledError):
-        complain("the demo was interrupted; its processes and files are gone", "run it again: gossamer demo")
+        complain("the demo was interrupted; its processes and files were removed", "run it again: gossamer demo")
         return 1
     return 0

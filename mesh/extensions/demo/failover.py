@@ -25,7 +25,7 @@ async def failover(reporter: StepReporter, cluster: Cluster, asker: NodeProcess)
     """Two more processes with an agent; the one that runs ``asker``'s task is killed when half of it is done."""
     workers = [cluster.add_node(name, Path(demo_agent.__file__)) for name in ("dan", "eve")]
     reporter.chapter(
-        "failover", "dan and eve have an agent. ann gives it a task, and the process that runs it is killed."
+        "failover", "dan and eve run an agent. ann submits a task, and the process that runs it is killed."
     )
     await reporter.step("both are ready", lambda: _started(workers, asker))
     task: dict[str, Any] = {}
@@ -33,9 +33,7 @@ async def failover(reporter: StepReporter, cluster: Cluster, asker: NodeProcess)
         "the task is half done on {}, then kill -9", lambda: _kill_at_half(asker, workers, task)
     )
     other = next(each.name for each in workers if each.name != owner)
-    await reporter.step(
-        f"{other} goes on, and the result is that of an undisturbed run: {{}}", lambda: _ended(asker, task)
-    )
+    await reporter.step(f"{other} takes over and returns the correct result: {{}}", lambda: _ended(asker, task))
     await reporter.step("each of its steps is recorded once, under two owners", lambda: _complete(task))
 
 
@@ -60,7 +58,7 @@ async def _kill_at_half(asker: NodeProcess, workers: Sequence[NodeProcess], task
 
     found = await eventually(holds, WAIT_S, 0.05)
     if not found:
-        raise ControlError("the task did not get half done")
+        raise ControlError("the task did not reach its halfway point")
     owner = next(each for each in workers if each.name == found["node"])
     await owner.kill()
     return owner.name
@@ -73,7 +71,7 @@ async def _ended(asker: NodeProcess, task: dict[str, Any]) -> int:
 
     found = await eventually(holds, WAIT_S, 0.05)
     if not found or found["result"] != sum(number * number for number in range(STEPS)):
-        raise ControlError(f"the task came to {found}")
+        raise ControlError(f"the task returned {found}")
     task |= found
     result: int = found["result"]
     return result

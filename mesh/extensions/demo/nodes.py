@@ -64,7 +64,7 @@ class NodeProcess:
         except TimeoutError:
             raise Unanswered(f"{self.name} was not ready within {ANSWER_WAIT_S} s") from None
         if not line:
-            raise Unanswered(f"{self.name} ended instead of getting ready", self.stderr_tail())
+            raise Unanswered(f"{self.name} exited before it was ready", self.stderr_tail())
         ready: dict[str, Any] = json.loads(line)
         self.id = ready["id"]
         self._reading = start_later(_drain(self._child.process.stdout), f"output of {self.name}")
@@ -76,7 +76,7 @@ class NodeProcess:
             async with asyncio.timeout(ANSWER_WAIT_S):
                 return await AsyncClient(self.data).ask(do, **fields)
         except NoNode:
-            raise Unanswered(f"{self.name} does not listen") from None
+            raise Unanswered(f"{self.name} is not listening") from None
         except TimeoutError:
             raise Unanswered(f"{self.name} did not answer {do!r} within {ANSWER_WAIT_S} s") from None
 

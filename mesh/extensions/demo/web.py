@@ -51,7 +51,7 @@ class Playground:
     def locate(self) -> Path:
         """The data directory of the node whose view the page shows."""
         if not (running := self.running()):
-            raise NoNode("no node of the demo runs", "restore one")
+            raise NoNode("no demo node is running", "restore one")
         return running[0].data
 
     async def act(self, fields: dict[str, Any]) -> list[dict[str, str]]:
@@ -112,7 +112,7 @@ async def play(address: str, out: Output) -> None:
     options = WebOptions.read({"web": address, "web_write": True})
     over = asyncio.Event()
     if not is_loopback(options.address or address):
-        raise Misused("the page of the demo has no tokens, so it is for this machine only", "use 127.0.0.1:PORT")
+        raise Misused("the demo page has no authentication, so it is for this machine only", "use 127.0.0.1:PORT")
     task = asyncio.current_task()
     assert task is not None
     loop = asyncio.get_running_loop()
@@ -122,7 +122,7 @@ async def play(address: str, out: Output) -> None:
         async with open_page(options, playground.locate, {"demo": playground.act}) as url:
             out.note(f"Starting {len(NAMES)} real nodes on this machine.")
             await playground.start()
-            text = f"page: {url}\nKill, freeze or cut off nodes there. Ctrl-C ends the demo, and removes its files."
+            text = f"page: {url}\nKill, freeze or partition nodes there. Ctrl-C ends the demo and removes its files."
             out.value({"event": "ready", "web": url, "folder": str(cluster.folder)}, text)
             working = asyncio.create_task(playground.keep_busy())
             try:

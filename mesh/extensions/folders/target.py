@@ -231,7 +231,7 @@ def _try_name(directory: Path, name: str) -> str | None:
     try:
         (directory / name).touch(exist_ok=False)
     except FileExistsError:
-        return "this file system takes it for another name in the folder, which differs only in case or accents"
+        return "on this file system it collides with another name that differs only in case or accents"
     except UnicodeEncodeError:
         return "this system's encoding lacks one of its characters"
     except OSError as failed:

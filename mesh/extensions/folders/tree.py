@@ -138,5 +138,5 @@ def problem_on_windows(name: str) -> str | None:
     if _RESERVED_ON_WINDOWS.fullmatch(name):
         return "Windows reserves this name for a device"
     if _SHORT_NAME.fullmatch(name):
-        return "Windows can take it for the short name of another file"
+        return "Windows can mistake it for the short name of another file"
     return None

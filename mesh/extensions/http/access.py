@@ -76,7 +76,7 @@ class Access:
         scope = {"client": (request.remote or "", 0), "state": {CLIENT: _certificate_name(request)}}
         caller, key = await self._admission.admit(headers, scope, is_public=is_public)
         if caller is not None and caller.namespace != "default" and not is_public:
-            raise Refused(403, "this token is limited to a namespace, and the page shows all: use one without")
+            raise Refused(403, "this token is limited to a namespace, but the page needs an unrestricted one")
         with self._admission.opened(key):
             yield caller.name if caller is not None and self._admission.callers.scheme else ""
 
@@ -87,11 +87,11 @@ class Access:
         # A browser always sends a host. The health checks of some load balancers do not.
         if host and bare not in self._hosts and (self._is_local or not is_ip_address(bare)):
             remedy = f"add it with {self._option}-host"
-            raise Refused(421, f"this page is not reached under the name {bare!r:.300}: {remedy}")
+            raise Refused(421, f"the host name {bare!r:.300} is not allowed: {remedy}")
         if (origin := request.headers.get("Origin")) is not None and not self._is_own(origin.lower(), host):
             raise Refused(
                 403,
-                f"pages of {origin!r:.300} may not use this one. If that is its proxy, add it: --web-host NAME:PORT",
+                f"the origin {origin!r:.300} is not allowed. If that is your proxy, add it: --web-host NAME:PORT",
             )
 
     def _is_own(self, origin: str, host: str) -> bool:

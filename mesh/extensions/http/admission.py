@@ -45,7 +45,7 @@ class Admission:
         caller = await self.callers.identify(headers, scope)
         if caller is None and not is_public:
             if self.callers.scheme == Certificates.scheme:
-                raise Refused(403, "your certificate names nobody: it needs a common name")
+                raise Refused(403, "the client certificate must have a common name")
             if isinstance(self.callers, IssuedTokens) and not self.callers.is_available and bearer_token(headers):
                 raise Refused(503, "tokens cannot be checked now: their provider does not answer", {"retry-after": "5"})
             raise Refused(401, "send a known token: Authorization: Bearer TOKEN", {"www-authenticate": "Bearer"})

@@ -19,4 +19,4 @@ class Limits:
 
     def __post_init__(self) -> None:
         if min(self.body_bytes_max, self.requests_per_s, self.burst, self.open_max, self.open_total_max) <= 0:
-            raise ValueError(f"need limits above 0, got {self}")
+            raise ValueError(f"limits must be positive, got {self}")

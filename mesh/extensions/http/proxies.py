@@ -53,7 +53,7 @@ class PublicAddress:
                 raise ValueError("it has a query or a fragment")
             return cls(parts.scheme, parts.netloc.lower(), parts.path.rstrip("/"))
         except ValueError as wrong:
-            raise ValueError(f"{url!r} is no public URL such as https://example.com/team: {wrong}") from None
+            raise ValueError(f"{url!r} is not a public URL such as https://example.com/team: {wrong}") from None
 
     def __str__(self) -> str:
         return f"{self.scheme}://{self.host}{self.prefix}"
@@ -70,7 +70,7 @@ class Proxies:
         try:
             self._trusted = [ip_network(each, strict=False) for each in (*LOOPBACK, *trusted)]
         except ValueError as wrong:
-            raise ValueError(f"a proxy is an IP address or a network such as 10.0.0.0/8: {wrong}") from None
+            raise ValueError(f"a proxy must be an IP address or a network such as 10.0.0.0/8: {wrong}") from None
 
     def trusts(self, peer: str) -> bool:
         """Whether the address ``peer`` is that of a proxy."""

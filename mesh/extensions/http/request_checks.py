@@ -180,7 +180,7 @@ class RequestChecks:
         elif scheme:
             return  # a web page does not have the token
         if host not in hosts:
-            raise Refused(421, "this gateway is not reached under that name: add it with --host or hosts=")
+            raise Refused(421, "this host name is not allowed: add it with --host or hosts=")
         if (origin := headers.get("origin")) and without_port(origin.partition("://")[2]) not in hosts:
             raise Refused(403, "web pages of other sites may not call agents")
 
@@ -199,7 +199,7 @@ class RequestChecks:
             exchange.has_more = False
             raise Refused(408, "the request did not arrive in time", CLOSE) from None
         if is_too_long:
-            raise Refused(413, f"a request has at most {limit} bytes", CLOSE)
+            raise Refused(413, f"a request must be at most {limit} bytes", CLOSE)
         return bytes(parts)
 
     async def _refuse(self, scope: Scope, path: str, exchange: _Exchange, refused: Refused) -> None:

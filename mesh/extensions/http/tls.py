@@ -49,7 +49,7 @@ class Tls:
         own, *_ = _certificates(self.chain, certificate)
         block = KEY.search(self.key)
         if block is None:
-            more = "" if key is not None else ": give the file of the key, too"
+            more = "" if key is not None else ": also give the key file"
             raise ValueError(f"{fspath(key or certificate)} has no private key in PEM{more}")
         self.key = block[0] + b"\n"
         try:
@@ -85,7 +85,7 @@ class Tls:
             try:
                 self._latest = Tls(certificate, key, clients=clients)
             except (OSError, ValueError) as wrong:
-                log.warning("the renewed certificate is not used, the former one stays: %s", wrong)
+                log.warning("cannot use the renewed certificate; keeping the previous one: %s", wrong)
         return self._latest
 
     def context(self) -> ssl.SSLContext:

@@ -75,11 +75,11 @@ def parse(raw: bytes) -> Content:
 
 def _problem(words: list[str]) -> str:
     if any("\ufffd" in each or "\0" in each for each in words):
-        return "it has another encoding: save the file as UTF-8"
+        return "unsupported encoding: save the file as UTF-8"
     if len(words) > 3:
         return "write TOKEN NAME NAMESPACE, the last two if needed"
     if len(words[0]) < TOKEN_CHARS_LEAST:
-        return f"the token comes first, and has at least {TOKEN_CHARS_LEAST} characters: `gossamer secret` prints one"
+        return f"the token must come first, with at least {TOKEN_CHARS_LEAST} characters: `gossamer secret` prints one"
     return ""
 
 

@@ -47,8 +47,8 @@ def _with_texts(value: Any, options: list[Schema], root: Schema, path: str) -> A
         return value.decode()
     except UnicodeDecodeError:
         raise ValueError(
-            f"the tool takes a text at `{path:.200}`, and these bytes are not UTF-8. "
-            "If it expects base64, pass base64.b64encode(…)"
+            f"the tool takes a string at `{path:.200}`, and these bytes are not UTF-8. If it expects base64, pass "
+            "base64.b64encode(…)"
         ) from None
 
 

@@ -58,9 +58,7 @@ async def import_mcp(
         way = Process(server, env, cwd)
         where = way.where
     elif "://" not in server:
-        raise ValueError(
-            'the URL of a server begins with http:// or https://. Give a command as ["npx", "some-server"]'
-        )
+        raise ValueError('a server URL must begin with http:// or https://. Give a command as ["npx", "some-server"]')
     elif env is not None or cwd is not None:
         raise ValueError("env and cwd are only for a command, and this is the URL of a server: leave them out")
     else:

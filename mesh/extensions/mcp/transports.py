@@ -42,7 +42,7 @@ class Process:
 
     def __init__(self, command: Sequence[str], env: Mapping[str, str] | None, cwd: str | Path | None) -> None:
         if not command:
-            raise ValueError('a command is a list of words, such as ["npx", "some-server"]')
+            raise ValueError('a command must be a list of strings, such as ["npx", "some-server"]')
         program, *arguments = map(os.fspath, command)
         self.where = program  # arguments may hold secrets
         self._parameters = StdioServerParameters(command=program, args=arguments, env=dict(env or {}), cwd=cwd)

@@ -167,7 +167,7 @@ class Quota:
     def _amount(self, units: int) -> int:
         if type(units) is int and not 0 <= units <= AMOUNT_MAX:
             remedy = "a rate limit cannot be lowered: use a new name" if self.per else "take() lowers the limit"
-            raise InvalidValue(f"quota {self.key!r}: an amount is 0 to 2^63-1 units, not {units}; {remedy}")
+            raise InvalidValue(f"quota {self.key!r}: an amount must be 0 to 2^63-1 units, got {units}; {remedy}")
         return whole(units)
 
     def _require_current(self) -> None:
@@ -182,9 +182,9 @@ class Quota:
         """``_need``, repeated for ``wait`` seconds. Until its last try, the caller yields to starving ones."""
         seconds = wait.total_seconds() if isinstance(wait, timedelta) else wait
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
-            raise ValueError(f"wait is a number of seconds from 0 or a timedelta, not {wait!r:.80}")
+            raise ValueError(f"wait must be a non-negative number of seconds or a timedelta, got {wait!r:.80}")
         if not isinstance(units, int) or units < 0:
-            raise ValueError(f"a quota counts whole units from 0, not {units!r}")
+            raise ValueError(f"units must be a non-negative integer, got {units!r}")
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("backoff"))
         clock = self._context.clock
         began = clock()
@@ -479,7 +479,7 @@ class Quotas:
     def quota(self, name: str, per: float | None) -> Quota:
         """Return the quota ``name``. Each value of ``per`` is a separate quota."""
         if per is not None and not per > 0:
-            raise ValueError(f"per is a number of seconds above 0, or None, not {per!r}")
+            raise ValueError(f"per must be a positive number of seconds or None, got {per!r}")
         key = name if per is None else f"{name}/per {per:g} s"  # no part of a name has a "/"
         found = self._quotas.get(key)
         if found is None:

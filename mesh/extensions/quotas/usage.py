@@ -19,7 +19,7 @@ class Usage:
 
     def __init__(self, window_ns: int) -> None:
         if window_ns <= 0:
-            raise ValueError(f"a window is longer than nothing, not {window_ns} ns")
+            raise ValueError(f"the window must be positive, got {window_ns} ns")
         self._slot_ns = max(1, window_ns // SLOTS)
         self._parts: deque[list[int]] = deque()  # slot and amount, the oldest first
         self._total = 0

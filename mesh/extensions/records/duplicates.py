@@ -43,7 +43,9 @@ class DuplicateCheck:
             del self._unchecked[oldest]
             if not self._has_warned:
                 self._has_warned = True
-                text = "over %d tasks were submitted while members were away: duplicates of the oldest are not reported"
+                text = (
+                    "over %d tasks were submitted while members were offline: duplicates of the oldest are not reported"
+                )
                 log.warning(text, UNCHECKED_MAX)
         if not self._is_running:
             self._is_running = True

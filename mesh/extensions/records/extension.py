@@ -63,7 +63,7 @@ class RecordsExtension(Extension):
         )
         context.metrics.gauge(
             "tasks_finished_bytes",
-            "Disk that finished tasks take on this node.",
+            "Disk space used by finished tasks on this node.",
             lambda: self.finished_bytes,
         )
         context.metrics.queue(

@@ -576,7 +576,7 @@ class Records:
                 continue
             kept = answer.header.notes.get(name)
             if kept is None:
-                raise ValueRefused(f"the notes of a task have at most {NOTES_BYTES_MAX} bytes together")
+                raise ValueRefused(f"the notes of a task must total at most {NOTES_BYTES_MAX} bytes")
             await self._client.poll(unasked, Note(header.key, name, kept))
             return kept
         raise KeepersUnreachable(header.id, [NodeId(member) for member in header.config.members])

@@ -55,7 +55,7 @@ class ConsulRegistry(Registry):
         self._url = url
         self._service = url.path.strip("/") or DEFAULT_NAME
         if not re.fullmatch(r"\w[\w.-]{0,127}", self._service, re.ASCII):
-            raise url.invalid("has an invalid name of a service", "Use at most 128 letters, digits and dashes")
+            raise url.invalid("has an invalid service name", "Use at most 128 letters, digits and dashes")
         self._addresses = [join_address(*each) for each in url.addresses(TLS_PORT if url.has_tls else PORT)]
         self._announced: dict[str, tuple[RegistryEntry, float]] = {}  # by node
 
@@ -78,7 +78,7 @@ class ConsulRegistry(Registry):
         try:
             entries = [_entry(each) for each in msgspec.json.decode(raw, type=list[_Instance])]
         except msgspec.DecodeError:
-            raise AdapterError("its answer is not Consul's", "Give the HTTP port of a Consul agent") from None
+            raise AdapterError("its response is not from Consul", "Give the HTTP port of a Consul agent") from None
         # Consul leaves out what a token may not read, without an error. A cluster always has a node.
         if not entries and (await self._request("GET", "catalog/nodes"))[1].strip() == b"[]":
             raise self._refusal(403, b"")
@@ -146,7 +146,9 @@ class ConsulRegistry(Registry):
             async for chunk in response.content.iter_any():
                 raw += chunk
                 if len(raw) > ANSWER_BYTES_MAX:
-                    raise AdapterError(f"its answer exceeds {ANSWER_BYTES_MAX} bytes", "Give the mesh its own service")
+                    raise AdapterError(
+                        f"its response exceeds {ANSWER_BYTES_MAX} bytes", "Give the mesh its own service"
+                    )
             return response.status, bytes(raw)
 
     def _refusal(self, status: int, raw: bytes) -> AdapterError:
@@ -155,10 +157,10 @@ class ConsulRegistry(Registry):
             remedy = (
                 f"Give a token with service:write on {self._service} and node:read, in {self._url.password_variable}"
             )
-            return AdapterError("Consul denies the permission", f"{remedy} or password_file=FILE")
+            return AdapterError("Consul denied permission", f"{remedy} or password_file=FILE")
         if b"HTTPS" in raw:
             return AdapterError("Consul requires TLS", "Write consuls:// or add cacert=FILE to the URL")
-        return AdapterError(f"Consul answers with the HTTP status {status}", "Check the port, and Consul's log")
+        return AdapterError(f"Consul returned HTTP status {status}", "Check the port, and Consul's log")
 
 
 def _entry(instance: _Instance) -> RegistryEntry:

@@ -37,7 +37,7 @@ class DnsRegistry(Registry):
             for host, _ in servers:
                 ipaddress.ip_address(host)
         except ValueError:
-            raise url.invalid("has an invalid name, or a server that is no IP address", FORM) from None
+            raise url.invalid("has an invalid name, or a server that is not an IP address", FORM) from None
         [(self._name, self._port)] = name.addresses(DEFAULT_PORT, at_most=1)
         self._resolve: Callable[[str], Awaitable[list[str]]] = _ask_system
         if servers:

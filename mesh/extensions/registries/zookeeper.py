@@ -86,7 +86,7 @@ class ZooKeeperRegistry(Registry):
             raise AdapterError(f"no answer within {ANSWER_S:g} s{cause}", CHECK_SERVER) from None
         except NoAuthError:
             remedy = f"Write zookeeper://USER@HOST, and check the password and the ACL of {self._path}"
-            raise AdapterError("ZooKeeper denies the permission", remedy) from None
+            raise AdapterError("ZooKeeper denied permission", remedy) from None
 
     # -- on the worker's thread ---------------------------------------------------------------------------------------
 

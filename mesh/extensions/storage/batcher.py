@@ -207,12 +207,12 @@ class Batcher(Generic[Q, A]):
             raw = _encode([*map(msgspec.Raw, raws)])
             answers = self._decode(await self._request(member, raw))
             if len(answers) != len(requests):
-                raise msgspec.DecodeError(f"{len(answers)} answers to {len(requests)} questions")
+                raise msgspec.DecodeError(f"{len(answers)} responses to {len(requests)} requests")
             return answers
         except MeshError as wrong:
             return [wrong] * len(requests)
         except msgspec.MsgspecError as wrong:
-            return [HandlerFailed(member, self._name, f"its answer cannot be read: {wrong}")] * len(requests)
+            return [HandlerFailed(member, self._name, f"its response cannot be read: {wrong}")] * len(requests)
 
     async def _request(self, member: NodeId, raw: bytes) -> Any:
         if not self._context.is_linked(member):

@@ -26,7 +26,7 @@ class UnknownRecord(MeshError):
     _may_be_hidden = True
 
     def __init__(self, record: str) -> None:
-        super().__init__(f"no member keeps {record!r}: it never existed, or was removed after its time")
+        super().__init__(f"no member stores {record!r}: it never existed, or has expired")
         self.record = record
 
 
@@ -35,8 +35,8 @@ class KeepersUnreachable(MayHaveHappened):
 
     def __init__(self, record: str, nodes: Sequence[NodeId], why: str = "") -> None:
         super().__init__(
-            f"no keeper of {record!r} answers; {why or f'it may be on {names_of(nodes)}'}. "
-            "Try again when one of them is reached; repeating is harmless"
+            f"no keeper of {record!r} answers; {why or f'it may be on {names_of(nodes)}'}. Try again when one of them "
+            "is reachable; retrying is safe"
         )
         self.record, self.nodes = record, tuple(nodes)
 
@@ -58,8 +58,8 @@ class UnknownBlob(MeshError):
     """No member keeps the blob ``blob``."""
 
     def __init__(self, blob: str, why: str = "") -> None:
-        why = why or "it was never put, was deleted, or its time was over"
-        super().__init__(f"no member keeps {blob}: {why}. Put the data again")
+        why = why or "it was never put, was deleted, or has expired"
+        super().__init__(f"no member stores {blob}: {why}. Put the data again")
         self.blob = blob
 
 
@@ -68,8 +68,8 @@ class BlobDamaged(MeshError):
 
     def __init__(self, blob: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(
-            f"part of {blob} is damaged at {names_of(nodes)}, and no other member that is reached has it. "
-            "Put the data again, or wait for a member that is away"
+            f"part of {blob} is damaged at {names_of(nodes)}, and no other reachable member has it. Put the data "
+            "again, or wait for offline members"
         )
         self.blob, self.nodes = blob, tuple(nodes)
 
@@ -87,8 +87,7 @@ class BlobsFull(MeshError):
 
     def __init__(self, blob: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(
-            f"{blob} was not kept: {names_of(nodes)} have no room for it. "
-            f"Delete other blobs, free their disks, raise {how_to_set('state.blob_bytes_max')} there, "
-            "or add a member with a disk"
+            f"{blob} was not stored: not enough free space on {names_of(nodes)}. Delete other blobs, free disk space, "
+            f"raise {how_to_set('state.blob_bytes_max')} there, or add a member with a disk"
         )
         self.blob, self.nodes = blob, tuple(nodes)

@@ -186,7 +186,7 @@ def text_offset(text: Text | XmlText, index: int, *, utf16: bool = False) -> int
     width = 2 if utf16 else 4
     units = plain.encode(encoding)
     if not 0 <= index * width <= len(units):
-        raise IndexError(f"index {index} is outside a text of length {len(units) // width}")
+        raise IndexError(f"index {index} is out of range for a text of length {len(units) // width}")
     try:
         return len(units[: index * width].decode(encoding).encode())
     except UnicodeDecodeError:

@@ -21,7 +21,7 @@ class RoomLimits:
 
     def __post_init__(self) -> None:
         if min(astuple(self)) <= 0:
-            raise ValueError(f"need limits above 0, got {self}")
+            raise ValueError(f"limits must be positive, got {self}")
 
 
 DEFAULTS = RoomLimits()

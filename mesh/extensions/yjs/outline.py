@@ -72,7 +72,7 @@ class Outline(Decoder):
 
     def _byte(self) -> int:
         if self._offset >= len(self._data):
-            raise InvalidMessage("the update is cut short")
+            raise InvalidMessage("the update is truncated")
         self._offset += 1
         return self._data[self._offset - 1]
 
@@ -118,7 +118,7 @@ class Outline(Decoder):
                 self.pairs[client, clock + length - 1] = (start, pair.start())
             return length + len(string[offset:].decode())
         except UnicodeDecodeError:
-            raise InvalidMessage("a text is not UTF-8") from None
+            raise InvalidMessage("a string is not UTF-8") from None
 
     def _content(self, content: int) -> int:
         match content:
@@ -149,7 +149,7 @@ class Outline(Decoder):
 
     def _value(self, depth: int = 0) -> None:
         if depth > DEPTH_MAX:
-            raise InvalidMessage(f"the edit was not saved: a value has at most {DEPTH_MAX} levels")
+            raise InvalidMessage(f"the edit was not saved: a value can have at most {DEPTH_MAX} levels")
         match tag := self._byte():
             case Tag.BYTES | Tag.STRING:
                 self.buffer()

@@ -143,7 +143,7 @@ class Room:
             connection.close(CloseCode.INVALID, str(error))
 
     def _on_update(self, update: bytes, connection: Connection) -> None:
-        too_large = f"the edit was not saved: a room has at most {self._bytes_max} bytes"
+        too_large = f"the edit was not saved: a room can have at most {self._bytes_max} bytes"
         # Parsing takes most of a second for each MiB of small values. This size cannot be what the room has already.
         if len(update) > max(self._bytes_max, self._log.size) and has_insertions(update):
             connection.close(CloseCode.TOO_LARGE, too_large)
@@ -289,7 +289,7 @@ class Room:
 
     def _fail(self, error: MeshError) -> None:
         if self.failure is None:
-            log.warning("room %r takes no clients until its edits are saved: %s", self.name, error)
+            log.warning("room %r refuses clients until its edits are saved: %s", self.name, error)
         self.failure = error
         self._close_connections(CloseCode.TRY_AGAIN, str(error))
 

@@ -77,7 +77,7 @@ class Rooms:
         if not isinstance(node, CoreNode):
             raise TypeError(f"`Rooms` needs a `Node` that runs on your event loop, not a {type(node).__name__}")
         if not isinstance(space, str):
-            raise TypeError('`space` is the name of a space, such as "notes" or "namespace/notes"')
+            raise TypeError('`space` must be the name of a space, such as "notes" or "namespace/notes"')
         self._node = node
         self._authorize = authorize
         self._origins = read_origins(origins)
@@ -116,7 +116,9 @@ class Rooms:
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            raise Misuse("a room is edited on its node's event loop: in the simulator, use `world.run_in`") from None
+            raise Misuse(
+                "a room must be edited on its node's event loop: in the simulator, use `world.run_in`"
+            ) from None
 
     def release(self, name: str) -> None:
         """Undo one ``open``, so that the room can leave memory. Do not use its document afterwards."""
@@ -351,4 +353,4 @@ def _below_mount(scope: Scope) -> str:
 
 def _check_name(name: str) -> None:
     if not (name.isprintable() and 0 < len(name.encode()) <= NAME_BYTES_MAX):
-        raise ValueError(f"the name of a room has 1 to {NAME_BYTES_MAX} bytes of printable text, not {name!r:.300}")
+        raise ValueError(f"the name of a room must be 1 to {NAME_BYTES_MAX} bytes of printable text, got {name!r:.300}")

@@ -67,14 +67,14 @@ class Decoder:
             if byte < 0x80 and number < 1 << 53:  # the limit of JavaScript
                 self._offset += index + 1
                 return number
-        raise InvalidMessage("a number is cut short or too large")
+        raise InvalidMessage("a number is truncated or too large")
 
     def buffer(self) -> bytes:
         length = self.number()
         start = self._offset
         self._offset += length
         if self._offset > len(self._data):
-            raise InvalidMessage("the message is cut short")
+            raise InvalidMessage("the message is truncated")
         return self._data[start : self._offset]
 
 
@@ -89,7 +89,7 @@ def decode(message: bytes) -> tuple[Kind, bytes]:
     for kind in Kind:
         if message.startswith(kind.value):
             return kind, Decoder(message, len(kind.value)).buffer()
-    raise InvalidMessage("this is not a message of y-websocket")
+    raise InvalidMessage("not a y-websocket message")
 
 
 def decode_state_vector(payload: bytes) -> dict[int, int]:
@@ -111,7 +111,7 @@ def decode_awareness(payload: bytes) -> list[Awareness]:
     entries = [Awareness(decoder.number(), decoder.number(), decoder.buffer()) for _ in range(decoder.number())]
     for entry in entries:
         if len(entry.state) > PRESENCE_BYTES_MAX:
-            raise InvalidMessage(f"an awareness state has at most {PRESENCE_BYTES_MAX} bytes")
+            raise InvalidMessage(f"an awareness state must be at most {PRESENCE_BYTES_MAX} bytes")
         try:
             json.loads(entry.state.decode(), parse_constant=_refuse)  # it would otherwise raise in every browser
         except (ValueError, RecursionError):

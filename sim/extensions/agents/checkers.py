@@ -62,7 +62,7 @@ class QuotaChecker:
         self.held[process] += 1
         self.total += 1
         if sum(self.held.values()) > self.limit:
-            raise Violated(f"{dict(self.held)} are held of {self.limit}")
+            raise Violated(f"held units {dict(self.held)} exceed the limit of {self.limit}")
         try:
             yield
         finally:

@@ -65,7 +65,7 @@ class RaftInvariants:
         name = shown(raft.me)
         is_leader = raft.role is Role.LEADER
         if raft.term < seen.term or raft.commit < seen.commit:
-            raise Violated(f"the term or the commit index of {name} fell")
+            raise Violated(f"the term or the commit index of {name} decreased")
         if is_leader and self.leaders.setdefault(raft.term, raft.me) != raft.me:
             raise Violated(f"election safety: {name} and {shown(self.leaders[raft.term])} both lead term {raft.term}")
         is_extended = self._has(raft, seen.last_index, seen.last_term)
@@ -101,7 +101,7 @@ class RaftInvariants:
             first = self._entries.setdefault((entry.index, entry.term), current)
             # If each entry has the same content and predecessor on all servers, the logs match by induction.
             if first.entry != entry or first.prev_term != prev_term:
-                raise Violated(f"log matching: {name} has another log than others up to {entry}")
+                raise Violated(f"log matching: the log of {name} differs from the others up to {entry}")
         config = self._entries.get((log.last_index, log.last_term), snapshot).config
         if raft.config != config:
             raise Violated(f"{name} uses {raft.config}, but its log gives {config}")

@@ -18,10 +18,10 @@ ENDS = frozenset({"completed", "failed", "canceled", "rejected"})
 def check_events(id: str, events: Sequence[TaskEvent]) -> None:
     """Check the complete list of events of a task that has ended."""
     if [event.seq for event in events] != [*range(1, len(events) + 1)]:
-        raise Violated(f"the events of {id} have holes: {[event.seq for event in events]}")
+        raise Violated(f"the events of {id} have gaps: {[event.seq for event in events]}")
     epochs = [event.epoch for event in events]
     if epochs != sorted(epochs):
-        raise Violated(f"the epochs of {id} do not rise: {epochs}")
+        raise Violated(f"the epochs of {id} do not increase: {epochs}")
     owners: defaultdict[int, set[str]] = defaultdict(set)
     for event in events:
         owners[event.epoch].add(event.node)

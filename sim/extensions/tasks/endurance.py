@@ -96,9 +96,9 @@ def survives(
     __tracebackhide__ = True
     agent, definition = getattr(task, "task", (None, None))
     if agent is None or definition is None:
-        raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
+        raise TypeError(f"{task!r} is not a task: give a function decorated with @agent.task")
     if unknown := [fault for fault in faults if fault not in FAULTS]:
-        raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
+        raise ValueError(f"faults must be a list of {', '.join(map(repr, FAULTS))}, got {unknown[0]!r}")
     others = tuple(other for other in agents if other is not agent)
     trial = _Trial(
         task, agent, definition, arguments, answers or {}, nodes, seed, within, others, caller, signals, setup
@@ -110,7 +110,7 @@ def survives(
     if not baseline.points:
         raise Violated(f"this function of {definition.name!r} did not run, so no fault was tested: {baseline.result!r}")
     if baseline.state == "failed":
-        warnings.warn(f"{definition.name!r} fails also without a fault: {baseline.result}", stacklevel=2)
+        warnings.warn(f"{definition.name!r} fails even without a fault: {baseline.result}", stacklevel=2)
     if state.changed:
         warnings.warn(
             f"{definition.name!r} changes the global {', '.join(sorted(state.changed))}. Here all nodes share it, "
@@ -126,11 +126,13 @@ def survives(
                 trial = replace(trial, seed=trial.seed + 1)
                 expected = baseline if baseline.was_undone else trial.run()
                 if expected.state != baseline.state:
-                    raise Violated(f"after an undo, the next run came to {expected.result!r}: reset state in `setup=`")
+                    raise Violated(
+                        f"after an undo, the next run ended with {expected.result!r}: reset state in `setup=`"
+                    )
             outcome = trial.run(fault, number)
             case = f"{definition.name!r} with its node {FAULTS[fault]} {point}"
             if not outcome.is_uncertain and not same(expected.result, outcome.result):
-                raise Violated(f"{case} came to {outcome.result!r}, undisturbed to {expected.result!r}")
+                raise Violated(f"{case} ended with {outcome.result!r}, but without faults with {expected.result!r}")
             varying |= dict.fromkeys(outcome.varying)
             if outcome.skipped:
                 raise Violated(

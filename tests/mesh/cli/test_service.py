@@ -85,4 +85,4 @@ def test_a_crew_passes_its_configuration_on_and_notifies_once(nodes: Nodes, mana
         process.terminate()
         process.communicate(timeout=NEVER_S)
     assert manager.recv(100) == b"STOPPING=1"
-    assert output.count("page: ") == output.count("center restricts no call") == 1
+    assert output.count("page: ") == output.count("center has no effect") == 1

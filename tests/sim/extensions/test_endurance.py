@@ -76,7 +76,7 @@ def test_an_answer_of_the_wrong_type_is_reported() -> None:
 
 
 def test_a_careless_one_is_found() -> None:
-    with pytest.raises(AssertionError, match=r"its node killed at its start came to 'n\d', undisturbed to"):
+    with pytest.raises(AssertionError, match=r"its node killed at its start ended with 'n\d', but without faults with"):
         survives(careless)
 
 

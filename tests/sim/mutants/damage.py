@@ -29,7 +29,7 @@ def stuck_writes_not_named() -> Iterator[None]:
         yield
 
 
-@mutant("last-copies-rot", 3, by="said nothing")
+@mutant("last-copies-rot", 3, by="did not report the loss")
 def damage_in_silence() -> Iterator[None]:
     """A node finds damaged records, and tells nobody."""
     dispatch = Runtime.emit
@@ -55,7 +55,7 @@ def stuck_writes_never_forgotten() -> Iterator[None]:
         yield
 
 
-@mutant("last-copies-rot", 100, by="handed back as lost, and there", first=24)
+@mutant("last-copies-rot", 100, by="lost, but still present", first=24)
 def damaged_disk_taken_for_an_older_copy() -> Iterator[None]:
     """What this disk has beyond a damaged record says nothing about its history (the bug that ``Losses`` found)."""
     is_history = backup._is_history

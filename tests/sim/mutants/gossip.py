@@ -120,7 +120,7 @@ def refutation_at_the_old_incarnation() -> Iterator[None]:
         yield
 
 
-@mutant("calm", 1, by="until all had it")
+@mutant("calm", 1, by="to reach all nodes")
 def nothing_is_pushed() -> Iterator[None]:
     """A write waits until the next comparison finds it: nobody pushes."""
     with patch.object(Serving, "push", lambda self, held, peers: None):
@@ -140,7 +140,7 @@ def everybody_is_probed_all_the_time() -> Iterator[None]:
         yield
 
 
-@mutant("version-mix", 1, by="links were made anew|connected did not hold")
+@mutant("version-mix", 1, by="links were reopened|connected did not hold")
 def unknown_kinds_end_links() -> Iterator[None]:
     """A message of a kind that is not known counts as a broken rule."""
     decode = runtime.decode

@@ -59,7 +59,7 @@ def acknowledge_before_persist() -> Iterator[None]:
         yield
 
 
-@mutant("chaos-folding", 20, by="came back without")  # one seed in four or five
+@mutant("chaos-folding", 20, by="restarted without")  # one seed in four or five
 def gossip_before_journal() -> Iterator[None]:
     """A node's own frames leave it before they are on its disk."""
     seal = LogWriter.seal
@@ -154,14 +154,14 @@ def _loads(join: Any) -> Any:
     return load
 
 
-@mutant("tickets", 5, by="belong to nobody", first=2)
+@mutant("tickets", 5, by="belong to no node", first=2)
 def name_not_kept() -> Iterator[None]:
     """A log's name is on disk with its first frame only (the bug that ``tickets`` found)."""
     with patch.object(LogWriter, "keep_name", lambda self: None):
         yield
 
 
-@mutant("chaos-folding", 10, by="no longer shows|came back without")
+@mutant("chaos-folding", 10, by="no longer shows|restarted without")
 def snapshot_forgets() -> Iterator[None]:
     """A snapshot takes the place of the document: what only this node showed is gone. Reads are not monotonic."""
     yield from snapshot_adopted()

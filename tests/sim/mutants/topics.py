@@ -94,7 +94,7 @@ def no_way_over_others() -> Iterator[None]:
         yield
 
 
-@mutant("ring", 30, by="answered", first=5)  # not: "nothing was tried"
+@mutant("ring", 30, by="answered", first=5)  # not: "nothing was tested"
 def taking_in_waits_on_handing_on() -> Iterator[None]:
     """A relay keeps what it has no room for, and takes in nothing more until it has."""
     on_frame = Runtime._on_frame

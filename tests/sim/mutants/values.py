@@ -160,7 +160,7 @@ def rights_handed_over_and_kept() -> Iterator[None]:
         yield
 
 
-@mutant("operation-of-tomorrow", 1, by="was taken in|did not say")
+@mutant("operation-of-tomorrow", 1, by="were applied|did not report")
 def unknown_operations_are_skipped() -> Iterator[None]:
     """A change that is not understood counts as seen, and its log goes on."""
     changes_of = replica.changes_of

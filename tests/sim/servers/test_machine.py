@@ -102,7 +102,7 @@ def test_a_missing_server_or_another_system_is_refused_at_once(server, package, 
         with monkeypatch.context() as patch, pytest.raises(SimError, match="needs Linux"):
             patch.setattr(sys, "platform", "darwin")
             world.host("db", server())
-        with pytest.raises(TypeError, match="an instance"):
+        with pytest.raises(TypeError, match="a server instance"):
             world.host("db", server)
 
 

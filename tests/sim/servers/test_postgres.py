@@ -231,7 +231,7 @@ def test_commits_survive_and_open_transactions_do_not(world, postgres, end):
     assert host.exit_code == (0 if end == "stop" else None)
     world.run_for(1)
     assert db.is_closed() == (end != "crash")
-    with pytest.raises(ValueError, match="db does not run"):
+    with pytest.raises(ValueError, match="db is not running"):
         postgres.query("SELECT 1")
     host.restart()
     assert postgres.query("SELECT max(id) FROM t") == [(3,)]

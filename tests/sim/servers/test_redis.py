@@ -94,7 +94,7 @@ def test_mistakes_are_explained():
             cache.query("NONSENSE")
         with pytest.raises(ValueError, match="does not block"):
             cache.query("BLPOP", "jobs", 0)
-    with pytest.raises(ValueError, match="is on no host"):
+    with pytest.raises(ValueError, match="is not on a host"):
         cache.query("PING")
     with pytest.raises(NodeFailed, match="nonsense"), World() as world:
         world.host("cache", Redis(settings={"nonsense": 1}))

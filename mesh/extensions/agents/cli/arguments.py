@@ -25,7 +25,7 @@ READINGS_CHARS_MAX = 8000  # of all of them together
 
 _PAIR = re.compile(r"([^\W\d][\w-]*(?:\.[\w-]+)*)(:?)=(.*)", re.DOTALL)
 _STRING_OR_CONSTANT = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')
-_JSON_REMEDY = """JSON has names and texts in double quotes: '{"topic": "tea"}'; or write topic=tea"""
+_JSON_REMEDY = 'JSON keys and strings need double quotes: \'{"topic": "tea"}\'; or write topic=tea'
 
 Complaint = tuple[str, str]  # what is wrong, and the remedy
 
@@ -117,7 +117,7 @@ class Input:
     def as_answer(self, expected: Expected, what: str) -> Reading:
         """Read it as the answer to the question ``what``. Raises ``Misused`` and ``ValueUnreadable``."""
         if (word := self._only_word) is not None and Pair.of(word) and expected.allows("string"):
-            warning = f"{what} declares no type, so the answer is a text", "give an object as JSON"
+            warning = f"{what} declares no type, so the answer is sent as a string", "give an object as JSON"
             return Reading(word, [] if expected.is_known else [warning])
         value, pairs = self._split(expected, expected)
         warnings: list[Complaint] = []
@@ -154,7 +154,7 @@ class Input:
             value = _read_value(words.pop(0), "VALUE", bare)
         for word in words:
             if (pair := Pair.of(word)) is None:
-                remedy = "write each argument as NAME=VALUE, and put a text with spaces in quotes: topic='green tea'"
+                remedy = "write each argument as NAME=VALUE, and quote values with spaces: topic='green tea'"
                 raise Misused(f"{word!r:.80} has no name", remedy)
             pairs.append(pair)
         saved, pairs = ([_as_declared(each, expected) for each in some] for some in (saved, pairs))
@@ -183,7 +183,7 @@ def read_json(text: str, source: str) -> Any:
     try:
         json.loads(text)
         constant = next(each for each in _STRING_OR_CONSTANT.finditer(text) if each[1])  # only Python takes these
-        raise json.JSONDecodeError(f"JSON has no {constant[1]}", text, constant.start())
+        raise json.JSONDecodeError(f"JSON does not allow {constant[1]}", text, constant.start())
     except json.JSONDecodeError as wrong:
         rest = text[wrong.pos :].partition("\n")[0][:20]
         near = f"before {rest!r}" if rest else "at the end"
@@ -208,14 +208,14 @@ def _python_constant(word: str | None, value: Any, expected: Expected) -> Compla
     meant = {"True": "true", "False": "false", "None": "null"}.get(word or "")
     if meant is None or value != word or not expected.fits(parse(meant)):
         return None
-    return f"{word} is no JSON, so it is a text", f"""write {meant}, or '"{word}"' for the text"""
+    return f"{word} is not JSON, so it is sent as a string", f"write {meant}, or '\"{word}\"' for the string"
 
 
 def _base64(word: str | None, value: Any, expected: Expected) -> Complaint | None:
     """The complaint if a node would decode ``word``, which may mean its own bytes: "paid" is valid Base64."""
     if not word or value != word or not expected.is_bytes:
         return None
-    return f"{word!r:.80} is a text, which counts as Base64 for bytes", """write '{"$bytes": "BASE64"}'"""
+    return f"{word!r:.80} is a string, which is decoded as Base64 for bytes", """write '{"$bytes": "BASE64"}'"""
 
 
 def _as_expected(value: Any, expected: Expected, warnings: list[Complaint], depth: int = 0) -> Any:
@@ -269,7 +269,7 @@ def _read_document(document: Document, expected: Expected, bare: Expected | None
         return document.content, []
     text = text_of(document.content, document.source)
     if not text.strip():
-        raise Misused(f"{document.source} is empty", "write the value into it, as JSON or as a text")
+        raise Misused(f"{document.source} is empty", "write the value into it, as JSON or plain text")
     if document.is_json:
         return read_json(text, document.source), []
     lines = [line.strip() for line in text.split("\n") if line.strip() and not line.lstrip().startswith("#")]

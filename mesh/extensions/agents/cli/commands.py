@@ -61,7 +61,8 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if options["pair_code"] is not None and (is_reloaded or pushed_folder is not None or file.suffix == ".toml"):
         raise click.UsageError(
-            "a code is good for one start of one node. Pair with `gossamer up --pair CODE` first, and then use --paired"
+            "a pairing code is valid for one start of one node. Pair with `gossamer up --pair CODE` first, and then "
+            "use --paired"
         )
     names = [str(file)] if options["name"] is None else [str(file), options["name"]]
     if pushed_folder is not None:
@@ -262,7 +263,7 @@ def _versions_in_pool(nodes: dict[str, list[str]]) -> str:
 )
 @click.option(
     "--retries", type=click.IntRange(min=0, max=100), default=None,
-    help="Times to retry on another agent when the answer is lost. The call may then run twice.",
+    help="Times to retry on another agent if the response is lost. The call may then run twice.",
 )  # fmt: skip
 @_namespace_option
 @node_options
@@ -271,7 +272,7 @@ def call(
     version: str | None, agent: str | None, timeout: float, retries: int | None, namespace: str, data: Path | None,
     mesh: str | None, as_json: bool,
 ) -> None:  # fmt: skip
-    """Call any agent that offers CAPABILITY, and print its answer.
+    """Call any agent that offers CAPABILITY, and print its result.
 
     \b
     Give the arguments by name, as JSON, in a file, or on standard input:
@@ -307,13 +308,9 @@ def call(
             send(client, arguments.value)
         except Refused as refused:
             if refused.kind == "NoHandler" and "node.stream" in refused.text:
-                raise ControlError(
-                    f"{capability!r} yields its answer in parts, and did not run", "add --stream"
-                ) from None
+                raise ControlError(f"{capability!r} streams its result, and did not run", "add --stream") from None
             if refused.kind == "NoHandler" and "node.request" in refused.text:
-                raise ControlError(
-                    f"{capability!r} returns one answer, and did not run", "leave out --stream"
-                ) from None
+                raise ControlError(f"{capability!r} does not stream, and did not run", "leave out --stream") from None
             if refused.kind == "NoProvider":
                 refused.remedy = offers.remedy(capability)
             if refused.kind != "BodyInvalid" or arguments.or_text is None:
@@ -352,7 +349,7 @@ def _print_items(out: Output, items: Iterator[Any]) -> None:
 def drain(
     member: str | None, end: bool, timeout: float, data: Path | None, mesh: str | None, as_json: bool
 ) -> None:  # fmt: skip
-    """Empty MEMBER (default: this node) of calls and tasks.
+    """Drain calls and tasks from MEMBER (default: this node).
 
     Its agents accept nothing new, and its tasks move to other nodes at their next step. The command returns when the
     running calls and steps have ended. The node stays a member; its agents are listed as in maintenance.

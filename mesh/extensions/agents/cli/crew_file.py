@@ -85,7 +85,7 @@ def read_crew(path: Path) -> Crew:
     crew = _convert(table, Crew, f"{path}: ")
     if crew.topology == "star" and crew.center not in crew.agents:
         remedy = f"write {_EXAMPLES['center']}; {choices(crew.center or '', crew.agents, 'agents')}"
-        raise Misused(f"{path}: a star needs a center that is one of its agents", remedy)
+        raise Misused(f"{path}: the center of a star must be one of its agents", remedy)
     _warn_of_unused_keys(crew, path)
     owners: dict[str, str] = {}
     for name, role in crew.agents.items():
@@ -108,9 +108,9 @@ def read_crew(path: Path) -> Crew:
 def _warn_of_unused_keys(crew: Crew, path: Path) -> None:
     """They look like restrictions, and restrict nothing."""
     if crew.center is not None and crew.topology != "star":
-        complain(f"{path}: center restricts no call with the topology {crew.topology}", 'write topology = "star"')
+        complain(f"{path}: center has no effect with the topology {crew.topology}", 'write topology = "star"')
     if crew.topology != "layers" and any(role.layer or role.gateway for role in crew.agents.values()):
-        text = f"{path}: layer and gateway restrict no call with the topology {crew.topology}"
+        text = f"{path}: layer and gateway have no effect with the topology {crew.topology}"
         complain(text, 'write topology = "layers"')
 
 

@@ -34,7 +34,7 @@ async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None
     asyncio.get_running_loop().set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)
     if not await _until(lambda: addresses_of(crew), CREW_S):
-        raise ControlError("no node of the crew runs that could take this node's data", _REMEDY)
+        raise ControlError("no running node of the crew can take over this node's data", _REMEDY)
     over = asyncio.Event()
     handle_signals(over.set)
     node, data = await start_node(replace(options, join=(*options.join, *addresses_of(crew))))
@@ -55,7 +55,7 @@ async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None
         await stop_node(node, options, lines)
     kept = [row for row in records.keeper.store.open.values() if records.members.me in row.header.config.members]
     if not is_whole or kept or context.left_behind or over.is_set():
-        raise ControlError(f"not all that is in {data} was handed over", _REMEDY)
+        raise ControlError(f"some data in {data} was not handed over", _REMEDY)
     (data / HANDED_OVER).touch()
     lines.say(f"handed over; private records and unsent messages stay in {escape(str(data))}")
 

@@ -40,11 +40,13 @@ def read_input(words: Sequence[str], files: Sequence[str]) -> Input:
         if _is_input_redirected():
             words, files = words[1:], [STDIN, *files]
         else:
-            complain("VALUE is the text '-', because standard input is no pipe or file", "to type into it: --file -")
+            complain(
+                "VALUE is the string '-', because standard input is not a pipe or file", "to type into it: --file -"
+            )
     for word in words:
         name, _, path = word.partition("@")
         if path and (not name or name.endswith("=")) and os.path.isfile(path):  # noqa: PTH113 - any text, any length
-            complain(f"{word!r} is sent as a text", f"to read that file: --file {name}{path}")
+            complain(f"{word!r} is sent as a string", f"to read that file: --file {name}{path}")
     documents, fields, paths = [], [], []
     for each in files:
         pair = None if os.path.exists(each) else Pair.of(each)  # noqa: PTH110
@@ -57,7 +59,7 @@ def read_input(words: Sequence[str], files: Sequence[str]) -> Input:
         else:
             fields.append(Pair(pair.name, _content(path, source), pair.is_json, source))
     if len(documents) > 1:
-        raise Misused("only one file can have all of VALUE", "name the field of each other one: --file NAME=FILE")
+        raise Misused("only one file can supply the whole VALUE", "name the field of each other one: --file NAME=FILE")
     given = Input(words, documents[0] if documents else None, fields)
     given.check()
     return given

@@ -31,7 +31,9 @@ def agents_in(target: Path, folder: Path | None = None) -> tuple[Agent, ...]:
 def _configure(target: Path, agents: tuple[Agent, ...], settings: AgentSettings) -> None:
     """Apply the name, namespace, callers and configuration from the crew's file to the file's agent."""
     if len(agents) > 1:
-        raise ControlError(f"{target} defines {len(agents)} agents", "in a crew, each agent has a file of its own")
+        raise ControlError(
+            f"{target} defines {len(agents)} agents", "in a crew, each agent must have a file of its own"
+        )
     agent = agents[0]
     agent.name, agent.namespace, agent.config = settings.name, settings.namespace, settings.config
     agent.callers = None if settings.callers is None else tuple(settings.callers)

@@ -44,9 +44,9 @@ Ask = Callable[..., dict[str, Any]]
     default=None,
     help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
 )
-@click.option("--calls", is_flag=True, help="List calls of agents instead of tasks. ID is that of a trace.")
+@click.option("--calls", is_flag=True, help="List agent calls instead of tasks. ID is then a trace id.")
 @click.option("--mirror", metavar="SPACE", default=None, help="List the keys of a mirrored space instead of tasks.")
-@click.option("--archive", metavar="URL", default=None, help="Read this database or file, and ask no node.")
+@click.option("--archive", metavar="URL", default=None, help="Read this database or file directly, without a node.")
 @node_options
 def history(
     id: str, states: tuple[str, ...], name: str | None, since: str | None, limit: int | None, calls: bool,
@@ -95,7 +95,7 @@ def history(
     if last["next"]:
         complain(f"the list is incomplete: it has only the newest {len(rows)}", "raise --limit; --limit 0 lists all")
     if silent:
-        complain(f"the list may be incomplete: no answer of {', '.join(silent)}", "they may have further rows")
+        complain(f"the list may be incomplete: no answer from {', '.join(silent)}", "they may have further rows")
     elif not archive and not last["archives"]:
         complain("no member keeps an archive", "start one with a data directory, or with --archive URL")
     elif absence:
@@ -145,7 +145,7 @@ def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterato
 
     ctx = click.get_current_context()
     if ctx.meta.get("gossamer.join") or ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
-        raise click.UsageError("--archive asks no node, so it cannot be combined with --data or --join")
+        raise click.UsageError("--archive does not use a node, so it cannot be combined with --data or --join")
     try:
         is_file = "://" not in archive and Path(archive).is_file()
         url = DRIVERS.parse(f"sqlite:///{quote(archive)}" if is_file else archive)
@@ -227,7 +227,7 @@ class ArchivePlugin(Plugin):
             "off: nowhere.",
         ),
         click.option("--archive-calls", is_flag=True, help="Also archive the calls that this node's agents answer."),
-        click.option("--archive-bodies", is_flag=True, help="The same, with their arguments and results."),
+        click.option("--archive-bodies", is_flag=True, help="Like --archive-calls, with arguments and results."),
         click.option(
             "--mirror", metavar="SPACE", multiple=True, help="Copy this space to the archive. May be repeated."
         ),

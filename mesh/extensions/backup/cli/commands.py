@@ -28,7 +28,7 @@ DAMAGED_REMEDY = "the other records can be restored. Keep an earlier backup too,
 @click.argument("file", type=PathName(dir_okay=False, readable=False))
 @click.option("--all", "is_all", is_flag=True, help="Every member that has a disk, through a running node.")
 @click.option("--skip", metavar="NAME", multiple=True, help="With --all: leave out this name or id. May be repeated.")
-@click.option("--verify", is_flag=True, help="Only check FILE, and list what it has.")
+@click.option("--verify", is_flag=True, help="Only verify FILE and list its contents.")
 @node_options
 def backup(
     file: Path, is_all: bool, skip: tuple[str, ...], verify: bool, data: Path | None, mesh: str | None, as_json: bool
@@ -83,7 +83,7 @@ def backup(
     help="The data directory to make. It must be new or empty.",
 )
 @click.option("--member", metavar="NAME", help="Name or id of the member, if FILE has several.")
-@click.option("--as-copy", is_flag=True, help="Make a copy to look into, which cannot meet the original mesh.")
+@click.option("--as-copy", is_flag=True, help="Make a copy for inspection, which cannot join the original mesh.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: bool) -> None:
     """Make a data directory from the backup in FILE.
@@ -113,7 +113,7 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
     report = {"name": restored.name, "id": restored.id, "data": str(data), "copy": as_copy}
     out.value(report, escape(f"restored {'a copy of ' if as_copy else ''}{restored.name} to {data}"))
     if as_copy:
-        out.note("A node that starts there cannot meet the original mesh.")
+        out.note("A node that starts there cannot join the original mesh.")
     else:
         out.note(escape(f"Start the node with its former options and --data {data}. Never start the original again."))
         out.note("To continue the tasks that this version then holds: gossamer task resolve --accept --all")
@@ -154,7 +154,7 @@ def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
     except NoNode as absent:
         if data is None:
             raise NoNode(absent.text, f"{absent.remedy}; --data also reads a stopped node") from None
-        unknown = NoNode(f"{data} is no data directory, and no node has that name", "check --data")
+        unknown = NoNode(f"{data} is not a data directory, and no node has that name", "check --data")
         return directories_in(stopped_directory(data, mesh, unknown))
 
 
@@ -188,7 +188,7 @@ def _show(manifest: Backup, outcome: str, out: Output) -> None:
     omitted = {
         "skipped": manifest.skipped,
         "no disk": manifest.diskless,
-        "left in order, and not seen since": manifest.left,
+        "left cleanly, and not seen since": manifest.left,
         "missing, so this backup is partial": manifest.missing,
     }
     for why, names in omitted.items():

@@ -24,8 +24,14 @@ STDIN = Path("-")
 @command("blob")
 @click.argument("action", type=click.Choice(("put", "get", "delete", "list")))
 @click.argument("what", metavar="[FILE|REF]", required=False)
-@click.option("--copies", type=click.IntRange(1, 16), default=2, show_default=True, help="put: on how many members.")
-@click.option("--keep", type=click.FloatRange(min=1), default=None, help="put: seconds after which it may go.")
+@click.option(
+    "--copies",
+    type=click.IntRange(1, 16),
+    default=2,
+    show_default=True,
+    help="put: the number of members that store a copy.",
+)
+@click.option("--keep", type=click.FloatRange(min=1), default=None, help="put: seconds until the blob expires.")
 @click.option(
     "-o", "--output", type=PathName(dir_okay=False, readable=False), default=None, help="get: write it to this file."
 )
@@ -36,9 +42,9 @@ def blob(
     action: str, what: str | None, copies: int, keep: float | None, output: Path | None, data: Path | None,
     mesh: str | None, namespace: str, as_json: bool,
 ) -> None:  # fmt: skip
-    """Keep a file on some members, get it on any, or delete it.
+    """Store a file in the mesh, fetch it, or delete it.
 
-    `put FILE` prints the reference that `get REF` takes; FILE may be - for standard input. What is kept already is not
+    `put FILE` prints the reference that `get REF` takes; FILE may be - for standard input. Data already stored is not
     sent again. Without -o the data goes to standard output. `delete REF` removes it from all members.
     `list` shows the blobs of all members that answer, largest first.
 
@@ -83,7 +89,7 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
         stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep, namespace=namespace)
     out.value(stored, stored["ref"])
     if stored["copies"] < copies:
-        click.echo(f"on {stored['copies']} of {copies} members: no more with a disk and room are reached", err=True)
+        click.echo(f"on {stored['copies']} of {copies} members: no others with free disk space are reachable", err=True)
 
 
 def _is_stream(file: Path) -> bool:

@@ -29,7 +29,7 @@ AS_IN_UP = (
     help="Send messages that cannot be used to this queue, stream or topic. "
     "`source` uses the dead-letter exchange of a RabbitMQ queue.",
 )  # fmt: skip
-@click.option("--name", default=None, help="Name of the bridge as a member.")
+@click.option("--name", default=None, help="The bridge's member name.")
 @click.option("--mesh", default=None, help="Name of the mesh.")
 @click.option(
     "--data", type=PathName(), metavar="NODE", default=None, envvar="GOSSAMER_DATA",

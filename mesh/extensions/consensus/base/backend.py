@@ -106,19 +106,19 @@ class Transaction(Struct, frozen=True, array_like=True):
         size = 0
         for part in self.compare, self.then, self.otherwise:
             if len(part) > OPERATIONS_MAX:
-                raise refused(f"a transaction has at most {OPERATIONS_MAX} conditions, and as many operations")
+                raise refused(f"a transaction can have at most {OPERATIONS_MAX} conditions, and as many operations")
             written = set()
             for each in part:
                 if not 0 < len(each.key) <= KEY_BYTES_MAX:
-                    raise refused(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(each.key)}")
+                    raise refused(f"a key must be 1 to {KEY_BYTES_MAX} bytes, got {len(each.key)}")
                 size += len(each.key) + (len(each.value) if isinstance(each, Put) else 0)
                 if isinstance(each, Put | Delete):
                     if each.key in written:
-                        raise refused("a transaction writes each key at most once")
+                        raise refused("a transaction can write each key at most once")
                     written.add(each.key)
         if size > TRANSACTION_BYTES_MAX:
             raise refused(
-                f"a write has at most {TRANSACTION_BYTES_MAX} bytes, not {size}: keep a large value in a blob"
+                f"a write must be at most {TRANSACTION_BYTES_MAX} bytes, got {size}: keep a large value in a blob"
             )
 
 

@@ -104,7 +104,7 @@ class Compacted(MeshError):
     def __init__(self, after: int, oldest: int) -> None:
         why = f"the changes after version {after} are no longer kept, only those after {oldest}"
         if after > oldest:
-            why = f"version {after} is ahead of the keys, which are at {oldest}: they were restored, or are other ones"
+            why = f"version {after} is ahead of the keys, which are at {oldest}: they were restored or replaced"
         super().__init__(f"{why}. List the keys again, and watch after the version of that list")
         self.after = after
         self.oldest = oldest
@@ -138,6 +138,6 @@ class LeaseLost(MeshError):
 
     def __init__(self, name: str = "", why: str = "it has expired") -> None:
         lease = f"the lease on {name!r}" if name else "the lease"
-        super().__init__(f"{lease} was lost: {why}. Another one may hold it. Stop the work, and acquire it again")
+        super().__init__(f"{lease} was lost: {why}. Another caller may hold it. Stop the work, and acquire it again")
         self.name = name
         self.why = why

@@ -100,7 +100,7 @@ class HeldCommand:
 
     def _conclude(self, code: int, reports: dict[str, str]) -> int:
         if "failed" in reports:
-            remedy = "give a program, or a script that begins with #!; for a line of the shell use sh -c '…'"
+            remedy = "give a program, or a script that begins with #!; for a shell command use sh -c '…'"
             complain(f"{self._words[0]}: {reports['failed']}", remedy)
         if "left" in reports:
             complain(

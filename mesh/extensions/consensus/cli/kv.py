@@ -21,7 +21,7 @@ kv.command_class = Command
 _stale_option = click.option("--stale", is_flag=True, help="Needs no majority, and may be out of date.")
 _version_option = click.option(
     "--if-version", type=click.IntRange(0, (1 << 63) - 1), default=None,
-    help="Fail unless the key has this version. 0: unless it does not exist.",
+    help="Fail unless the key has this version. 0: fail if it exists.",
 )  # fmt: skip
 
 
@@ -77,7 +77,7 @@ def put(key: str, value: str, if_version: int | None, as_json: bool, **where: An
 @click.argument("key")
 @_version_option
 def delete(key: str, if_version: int | None, as_json: bool, **where: Any) -> None:
-    """Delete KEY. It is no error if there is none."""
+    """Delete KEY. A missing key is not an error."""
     with _keys(**where) as keys:
         was_there = keys.delete(key, if_version=if_version)
     Output(json=as_json).value({"key": key, "deleted": was_there}, "deleted" if was_there else "there is no such key")

@@ -75,15 +75,15 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
     @click.command(kind, cls=_Runs, help=_HELP.format(first=first))
     @click.argument("name")
     @click.argument("words", nargs=-1, metavar="[-- COMMAND...]")
-    @click.option("-n", "--no-wait", is_flag=True, help="Fail if another one holds it.")
+    @click.option("-n", "--no-wait", is_flag=True, help="Fail if it is already held.")
     @click.option("-w", "--timeout", type=Seconds(), default=None, help="Fail if it is not free within this time.")
     @click.option(
         "-E", "--conflict-exit-code", type=click.IntRange(0, 255), default=1, show_default=True,
-        help="The exit code for these two failures.",
+        help="The exit code if --no-wait or --timeout fails.",
     )  # fmt: skip
     @click.option(
         "--ttl", type=Seconds(0.1), default=ttl_s, show_default=True,
-        help="How long the others wait for a holder that has crashed or is cut off.",
+        help="How long others wait for a holder that has crashed or is unreachable.",
     )  # fmt: skip
     @click.option(
         "--break", "token", type=int, default=None, metavar="TOKEN",
@@ -156,4 +156,4 @@ def locks(prefix: str, data: Path | None, mesh: str | None, as_json: bool) -> No
     cells = [{**row, "waiters": ", ".join(row["waiters"])} for row in found["locks"]]
     Output(json=as_json).table(cells, ("kind", "name", "holder", "token", "waiters"), full=found["locks"])
     if found["has_more"]:
-        complain("the list is incomplete", "give the beginning of a name")
+        complain("the list is incomplete", "give a name prefix")

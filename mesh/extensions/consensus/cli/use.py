@@ -32,7 +32,7 @@ def use(target: str, data: Path | None, mesh: str | None, as_json: bool) -> None
     For etcd, first start one member with the new --consensus, and choose it with --data or --join. Members without a
     URL follow at once. Those with another URL refuse locks and keys until you correct or remove it.
 
-    Nothing is copied, and fencing tokens can fall, so stop all holders of locks first. A member that is cut off
+    Nothing is copied, and fencing tokens can decrease, so stop all lock holders first. An unreachable member
     continues as before until it reconnects. Voters that were used earlier still have their keys of that time.
     """
     with client_of(data, mesh, is_any=target == "voters") as client:

@@ -15,7 +15,7 @@ from mesh.cli.output.printer import Output
 
 ANSWER_S = 10.0  # beyond the node's own limit, so that its error comes first
 
-voters = click.Group("voters", help="Found and change the voters, which locks, leaders and kv need.")
+voters = click.Group("voters", help="Bootstrap and change the Raft group, which locks, leaders and kv need.")
 voters.command_class = Command
 
 
@@ -40,11 +40,11 @@ def _ask(what: str, data: Path | None, mesh: str | None, as_json: bool, **fields
 
 @_change
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@click.option("--force", is_flag=True, help="All voters are lost for good: begin again, without their keys.")
+@click.option("--force", is_flag=True, help="Start over without the old keys, if all voters are permanently lost.")
 def found(names: tuple[str, ...], **options: Any) -> None:
-    """Make these running members the voters, once for a mesh.
+    """Bootstrap the Raft group with these running members, once per mesh.
 
-    Three voters continue without one of them, and five without two. Each needs a data directory.
+    Three voters tolerate one failure, and five tolerate two. Each needs a data directory.
     """
     _ask("found", names=[*names], **options)
 
@@ -87,7 +87,7 @@ def replace(**options: Any) -> None:
 @_change
 @click.argument("group")
 def choose(**options: Any) -> None:
-    """Keep GROUP, if several were bootstrapped separately. The keys and locks of the others are given up.
+    """Keep GROUP, if several were bootstrapped separately. The keys and locks of the others are discarded.
 
     GROUP is an id that `gossamer doctor` shows, or the name of one of its voters.
     """
@@ -95,7 +95,7 @@ def choose(**options: Any) -> None:
 
 
 @_change
-@click.option("--force", is_flag=True, help="Also if a majority answers: it has voters from a backup.")
+@click.option("--force", is_flag=True, help="Recover even if a majority responds, when it includes restored voters.")
 @yes_option
 def recover(**options: Any) -> None:
     """Continue after a majority of the voters is lost for good.

@@ -170,7 +170,7 @@ class Store:
         if growth > 0 and self._size + growth > self.limits.keys_bytes_max:
             return Refusal("full", f"the keys would take more than {self.limits.keys_bytes_max} bytes, their limit")
         if sum(len(each.key) + len(each.value) for each in found if each) > TRANSACTION_BYTES_MAX:
-            return Refusal("size", f"a transaction reads at most {TRANSACTION_BYTES_MAX} bytes")
+            return Refusal("size", f"a transaction can read at most {TRANSACTION_BYTES_MAX} bytes")
         self.revision += bool(writes)
         for key, entry in writes.items():
             self._write(key, entry)
@@ -180,7 +180,7 @@ class Store:
         if (state := self.leases.get(lease)) is None:
             return Refusal("lease")
         if len({key, *state.keys, *(it.key for it in writes.values() if it and it.lease == lease)}) > LEASE_KEYS_MAX:
-            return Refusal("size", f"a lease has at most {LEASE_KEYS_MAX} keys")
+            return Refusal("size", f"a lease can have at most {LEASE_KEYS_MAX} keys")
         return None
 
     def _write(self, key: bytes, entry: StoredKey | None) -> None:

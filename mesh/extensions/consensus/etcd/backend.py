@@ -162,7 +162,8 @@ class EtcdBackend(Backend):
     async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
         if self._watches >= WATCHES_MAX:
             raise ConsensusFull(
-                f"a node has at most {WATCHES_MAX} watches and waiters on etcd", "Watch a prefix instead of single keys"
+                f"a node can have at most {WATCHES_MAX} watches and waiters on etcd",
+                "Watch a prefix instead of single keys",
             )
         self._watches += 1
         try:

@@ -131,7 +131,7 @@ class Connections:
         try:
             yield
         except msgspec.DecodeError:
-            raise Failure(Cause.UNKNOWN, "its answer is not etcd's", NOT_ETCD) from None
+            raise Failure(Cause.UNKNOWN, "its response is not from etcd", NOT_ETCD) from None
         except (aiohttp.ClientError, OSError) as failed:
             if self._is_closed:
                 raise Closed("the connection to etcd") from None
@@ -142,7 +142,7 @@ class Connections:
     def _failure(self, address: str, failed: Exception) -> Failure:
         if isinstance(failed, aiohttp.ClientConnectorCertificateError):
             why = getattr(failed.certificate_error, "verify_message", "")
-            remedy = "Give its authority as cacert=FILE in the URL, and use a host name that the certificate has"
+            remedy = "Give its CA as cacert=FILE in the URL, and use a host name that matches the certificate"
             return Failure(Cause.UNUSABLE, f"its certificate is not valid: {why}", remedy)
         if isinstance(failed, aiohttp.ConnectionTimeoutError):
             return Failure(Cause.UNAVAILABLE, "no connection")
@@ -186,4 +186,4 @@ async def _raise_for_status(response: aiohttp.ClientResponse) -> None:
 
 def _check_size(raw: bytearray) -> None:
     if len(raw) > LINE_BYTES_MAX:
-        raise Failure(Cause.UNKNOWN, f"its answer has more than {LINE_BYTES_MAX} bytes", "Read fewer keys at once")
+        raise Failure(Cause.UNKNOWN, f"its response has more than {LINE_BYTES_MAX} bytes", "Read fewer keys at once")

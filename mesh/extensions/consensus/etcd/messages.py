@@ -135,7 +135,7 @@ _MEANINGS: dict[str, tuple[Cause, str]] = {  # a part of etcd's text: the cause,
     "is a future revision": (Cause.REFUSED, "If etcd was restored from a backup, list the keys again"),
     "CommonName of client": (
         Cause.UNUSABLE,
-        "With passwords, etcd's gateway accepts only client certificates without a common name: issue such a one",
+        "With passwords, etcd's gateway accepts only client certificates without a common name: issue one",
     ),
     "database space exceeded": (Cause.FULL, "Compact and defragment etcd, then run `etcdctl alarm disarm`"),
     "has been compacted": (Cause.COMPACTED, ""),

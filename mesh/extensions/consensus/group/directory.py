@@ -110,7 +110,7 @@ class Directory:
             return "was revoked"
         admission = self._context.rights.admission
         if admission is not None and any(map(admission.has_certificate_ended, (self._context.id, node_of(voter)))):
-            return "is cut off by an expired certificate (start a node with the role admin)"
+            return "is disconnected by an expired certificate (start a node with the role admin)"
         name = self.name(voter)
         present = [each.id for each in self._context.peers.values() if each.is_present and each.name == name]
         return "runs with a new data directory" if present and node_of(voter) not in present else "does not answer"
@@ -159,11 +159,11 @@ class Directory:
             return UNREACHED, CHECK_MESH
         if not self.groups:
             return "this mesh has none yet", (
-                "Found them once with `gossamer voters found NAME NAME NAME`. "
-                "If other members use etcd, give this one the same `--consensus` instead"
+                "Bootstrap the Raft group with `gossamer voters found NAME NAME NAME`. If other members use etcd, "
+                "give this one the same `--consensus` instead"
             )
         groups = " and ".join(f"{each} ({self.names(self.roster(each).voters)})" for each in self.groups)
         return (
-            f"the groups {groups} were founded apart",
+            f"the groups {groups} were bootstrapped separately",
             "Keep one with `gossamer voters choose GROUP`; the keys and locks of the others are discarded",
         )

@@ -72,7 +72,7 @@ class Forwarder:
         """The result of a command or query. Raises ``NoQuorum``, ``ConsensusFull``, ``ValueRefused`` and ``Closed``."""
         if len(body) > VALUE_BYTES_MAX:
             raise ValueRefused(
-                f"{what} has {len(body)} bytes, and may have {VALUE_BYTES_MAX}. Keep large values in blobs"
+                f"{what} is {len(body)} bytes; the limit is {VALUE_BYTES_MAX}. Keep large values in blobs"
             )
         if len(self.calls) >= CALLS_MAX:
             raise ConsensusFull(f"{CALLS_MAX} calls of this node wait for the voters", "Make fewer calls at once")
@@ -300,7 +300,7 @@ class Forwarder:
                 if problem := directory.problem(voter, report if at >= since else None):
                     missing.append(voter)
                     words.append(f"{directory.name(voter)} {problem}")
-            why = ", ".join(words) or "all answer this node, but no leader has reached a majority in time"
+            why = ", ".join(words) or "all are reachable, but no leader has reached a majority in time"
         error = no_quorum(
             what,
             map(directory.name, missing),

@@ -143,8 +143,8 @@ class Voters:
             if self._context.clock() >= until:
                 silent = ", ".join(self._name(node) for node, id in zip(nodes, ids, strict=True) if id is None)
                 raise ConsensusRefused(
-                    f"no voters were founded: {silent} did not agree in time. Check their connections and disks, "
-                    "and that they do not use etcd"
+                    f"the Raft group was not bootstrapped: {silent} did not agree in time. Check their connections "
+                    "and disks, and that they do not use etcd"
                 )
             await asyncio.sleep(AGAIN_S)
 
@@ -305,7 +305,9 @@ class Voters:
         if len(found) > 1:
             raise AmbiguousName(str(name), found)
         if not found:
-            raise ConsensusRefused(f"{str(name)!r} is not a voter. They are {self._directory.names(roster.voters)}")
+            raise ConsensusRefused(
+                f"{str(name)!r} is not a voter. The voters are {self._directory.names(roster.voters)}"
+            )
         return found[0]
 
     async def _log_to_discard(self, node: NodeId, until: float) -> bytes | None:

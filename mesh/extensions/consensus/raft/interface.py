@@ -54,7 +54,7 @@ class Settings:
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat_ns < self.election_ns or self.takeover_ns <= 0:
-            raise ValueError(f"need 0 < heartbeat_ns < election_ns and 0 < takeover_ns, got {self}")
+            raise ValueError(f"heartbeat_ns must be between 0 and election_ns, and takeover_ns positive, got {self}")
         if min(self.message_bytes_max, self.in_flight_bytes_max, self.uncommitted_bytes_max, self.reads_max) < 1:
             raise ValueError(f"the limits must be positive, got {self}")
 

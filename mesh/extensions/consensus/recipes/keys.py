@@ -87,7 +87,7 @@ class KeyValues:
         """
         keys = Range.of_prefix(self._key(prefix))
         if limit is not None and (type(limit) is not int or limit < 1):
-            raise ValueError(f"limit is an int above 0, or None, not {limit!r:.80}")
+            raise ValueError(f"limit must be a positive integer or None, got {limit!r:.80}")
         if start_after is not None:
             keys = Range(min(max(keys.start, self._key(start_after) + b"\0"), keys.end), keys.end)
         page = await read_all(self._service().backend, keys, limit=limit, stale=stale, timeout=self._timeout_s)
@@ -136,7 +136,7 @@ class KeyValues:
         """Set and delete several keys in one step, and return its version. Nothing is written unless each key of
         ``if_versions`` has that version, and ``if_held`` holds its lock. The errors are those of ``put``."""
         if isinstance(delete, str):
-            raise TypeError(f"delete is a list of keys: write [{delete!r}]")
+            raise TypeError(f"delete must be a list of keys: write [{delete!r}]")
         puts = [Put(self._key(key), encode_value(value, self._values)) for key, value in (put or {}).items()]
         deletes = [Delete(self._key(key)) for key in delete]
         return (await self._write((*puts, *deletes), if_versions or {}, if_held)).revision
@@ -226,5 +226,5 @@ class KeyValues:
 
 def _version(what: str, given: int) -> int:
     if type(given) is not int or not 0 <= given < 2**63:
-        raise ValueError(f"{what} is an int that a read or a write has returned, or 0, not {given!r:.80}")
+        raise ValueError(f"{what} must be an int returned by a read or write, or 0, got {given!r:.80}")
     return given

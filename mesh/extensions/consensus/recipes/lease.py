@@ -115,7 +115,7 @@ async def condition_of(lease: Lease) -> Compare:
     """What holds in a transaction as long as the voters consider ``lease`` the holder. Raises ``TypeError``, and
     ``LeaseLost`` if it has ended: the voters keep the key of a lost lease for the rest of its time to live."""
     if not isinstance(lease, Lease):
-        raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
+        raise TypeError(f"if_held must be the lease from `async with node.lock(…)`, got {lease!r:.80}")
     if lease._process == os.getpid() and not lease.remaining:  # a forked process does not see the renewals
         raise _not_written(lease)
     return Compare(lease._claim.key, "modified", lease._claim.version)
@@ -135,10 +135,10 @@ async def refusal_of(lease: Lease, writer: Service, timeout_s: float) -> MeshErr
             return _not_written(lease)
         if answer.done() and not answer.cancelled() and answer.result():
             return ConsensusRefused(
-                f"the lease on {lease.name!r} is of another mesh or etcd cluster than these keys. Nothing was written, "
-                "and it is still held. Take the lock where the keys are"
+                f"the lease on {lease.name!r} belongs to another mesh or etcd cluster than these keys. Nothing was "
+                "written, and it is still held. Take the lock where the keys are"
             )
-    return LeaseLost(lease.name, "it has ended, or is of another mesh or etcd cluster, and nothing was written")
+    return LeaseLost(lease.name, "it has ended, or belongs to another mesh or etcd cluster; nothing was written")
 
 
 def _not_written(lease: Lease) -> LeaseLost:

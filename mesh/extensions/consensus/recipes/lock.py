@@ -89,10 +89,10 @@ class Lock:
         self._ttl_s = float(seconds("ttl", ttl))
         self._timeout_s = math.inf if timeout is None else seconds("timeout", timeout)
         if not TTL_MIN_S <= self._ttl_s <= TTL_MAX_S:
-            raise ValueError(f"ttl is between {TTL_MIN_S} seconds and 30 days, not {ttl!r}")
+            raise ValueError(f"ttl must be between {TTL_MIN_S} seconds and 30 days, got {ttl!r}")
         self._value = pack_value(value)
         if len(self._value) > VALUE_BYTES_MAX:
-            raise refused(f"the value of a lock has at most {VALUE_BYTES_MAX} bytes, not {len(self._value)}")
+            raise refused(f"the value of a lock must be at most {VALUE_BYTES_MAX} bytes, got {len(self._value)}")
         self._entered: dict[Block, Lease] = {}
 
     async def __aenter__(self) -> Lease:
@@ -274,7 +274,7 @@ class Lock:
         The next caller has the lock at once, so make sure first that the holder has stopped. Raises ``NoQuorum``.
         """
         if type(token) is not int:
-            raise TypeError(f"token is the int that `holder()` or `queue()` shows, not {token!r:.80}")
+            raise TypeError(f"token must be an int from `holder()` or `queue()`, got {token!r:.80}")
         with needed_for(f"breaking {self.name!r}"):
             for each in (await self._read(service := self._service()))[0]:
                 if each.created == token:

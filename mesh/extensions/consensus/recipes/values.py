@@ -19,20 +19,20 @@ def prefix_of(kind: str, name: str) -> bytes:
     """What all keys of that lock, leader or store begin with. No other name gives a prefix of it."""
     raw = encode_text("a name", name, NAME_BYTES_MAX)
     if not raw or b"\0" in raw:
-        raise refused(f"a name is not empty, and has no NUL character, unlike {name!r}")
+        raise refused(f"a name must not be empty or contain a NUL character, got {name!r}")
     return b"%s/%s\0" % (kind.encode(), raw)
 
 
 def encode_text(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> bytes:
     """Raises ``TypeError`` and ``ValueRefused``."""
     if not isinstance(text, str):
-        raise TypeError(f"{what} is a str, not {text!r:.80}")
+        raise TypeError(f"{what} must be a str, got {text!r:.80}")
     try:
         raw = text.encode()
     except UnicodeEncodeError:
-        raise refused(f"{what} is valid Unicode, but {text!r:.80} has a lone surrogate") from None
+        raise refused(f"{what} must be valid Unicode, but {text!r:.80} has a lone surrogate") from None
     if len(raw) > bytes_max:
-        raise refused(f"{what} has at most {bytes_max} bytes, not {len(raw)}")
+        raise refused(f"{what} must be at most {bytes_max} bytes, got {len(raw)}")
     return raw
 
 

@@ -68,7 +68,7 @@ def push(
         if pushed["copies"] < copies:
             complain(f"stored on {pushed['copies']} of {copies} members: no more with a disk and free space are online")
         for member in pushed["silent"]:
-            complain(f"{member} does not answer", "it gets this version when it is reached again")
+            complain(f"{member} does not answer", "it gets this version when it reconnects")
         _print_audience(pushed, out)
         runners = _wait_for_runners(client, pushed, timeout, out)
     if as_json:
@@ -154,7 +154,7 @@ def pull(name: str, directory: Path, follow: bool, data: Path | None, mesh: str 
         try:
             held.enter_context(folder_lock(target.records))
         except BlockingIOError:
-            raise ControlError(f"another command pulls {name!r} into {directory}", "stop that one first") from None
+            raise ControlError(f"another command is pulling {name!r} into {directory}", "stop that one first") from None
         if follow:
             with suppress(KeyboardInterrupt):
                 _follow(client, name, target.root, out)

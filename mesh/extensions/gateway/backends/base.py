@@ -30,14 +30,14 @@ class NotAMessage(UsageError, TypeError):
     """The value is not a string, a ``Part``, a dict, or a list of those. Nothing was sent."""
 
     def __init__(self, value: object) -> None:
-        super().__init__(f"a message is text, a Part, a dict of data, or a list of those, not {type(value).__name__}")
+        super().__init__(f"a message must be a string, a Part, a dict, or a list of those, not {type(value).__name__}")
 
 
 class NotSupported(UsageError, ValueError):
     """The agent does not support ``option``. Nothing was sent."""
 
     def __init__(self, option: str, supported: Sequence[str]) -> None:
-        super().__init__(f"{option!r} is not supported here; there is: {', '.join(supported) or 'no option'}")
+        super().__init__(f"{option!r} is not supported here; supported options: {', '.join(supported) or 'none'}")
         self.option = option
 
 

@@ -64,7 +64,7 @@ class Connection(ABC):
         """Log what the server has sent that is in no result. The first time for each tool, it is a warning."""
         if text:
             level = logging.INFO if tool in self._has_remarked else logging.WARNING
-            log.log(level, "%.100r has sent this, which is in no result: %.1000r", tool or self.name, text)
+            log.log(level, "%.100r sent content that is not part of any result: %.1000r", tool or self.name, text)
             if len(self._has_remarked) < CAPABILITIES_MAX:
                 self._has_remarked.add(tool)
 
@@ -184,7 +184,7 @@ class Imported:
         """Log the tools that cannot be offered, if they are others than before."""
         names = Counter(each.name for each in tools)
         twice = [
-            f"of its {count} tools named {name!r:.100}, only the last counts"
+            f"of its {count} tools named {name!r:.100}, only the last is used"
             for name, count in names.items()
             if count > 1
         ]

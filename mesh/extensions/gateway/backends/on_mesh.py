@@ -57,7 +57,7 @@ class MeshBackend:
     async def _offer(self, address: str) -> Offer:
         agent, _, skill = address.partition("/")
         if not agent or not (offers := await self._access_to(address).offers()):
-            raise NoEndpoint(agent, "no node has it, or none that answers")
+            raise NoEndpoint(agent, "no reachable node has it")
         return the_one(offers, skill)
 
     async def send(self, connection: str, turn: Turn) -> Reply:

@@ -438,8 +438,8 @@ class ListIncomplete(RuntimeError):
     def __init__(self, silent: list[str]) -> None:
         self.silent = silent
         super().__init__(
-            f"the list of tasks may be incomplete: no answer of {', '.join(silent):.300}. Try again later, or get a "
-            "task by its id. `gossamer retire NAME` gives up a member that is lost"
+            f"the list of tasks may be incomplete: no answer from {', '.join(silent):.300}. Try again later, or get a "
+            "task by its id. `gossamer retire NAME` removes a lost member"
         )
 
 
@@ -454,8 +454,8 @@ def the_one(offers: Mapping[str, Offer], name: str) -> Offer:
     if not name and not offers:
         raise NoSkill("no agent offers a skill here now")
     if name or len(offers) != 1:
-        wrong = f"nobody offers {name!r} here now" if name else "say which skill is meant"
-        raise NoSkill(f"{wrong}; there are: {', '.join(offers) or 'none'}")
+        wrong = f"no agent offers {name!r} here now" if name else "specify a skill"
+        raise NoSkill(f"{wrong}; available: {', '.join(offers) or 'none'}")
     return next(iter(offers.values()))
 
 

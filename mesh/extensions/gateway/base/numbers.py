@@ -58,7 +58,7 @@ def with_integers(
             case float() if value in doubtful and _kinds(options) & {"integer", "number"} != {"number"}:
                 problem = (
                     f"the number at `{path:.200}` may have lost digits, since A2A carries integers exactly only up to "
-                    f'{SAFE_MAX}. Send it as a text, such as "{SAFE_MAX + 2}"'
+                    f'{SAFE_MAX}. Send it as a string, such as "{SAFE_MAX + 2}"'
                 )
                 if "integer" in _kinds([each for each in options if not is_untyped(each)]):
                     raise Rounded(problem)

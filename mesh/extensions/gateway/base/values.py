@@ -291,7 +291,7 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
     is_alone = len(rest) == 1 and data is not None
     if is_alone and name and (not is_object or takes(free[name], "object", schema)):
         return {name: data}
-    raise _refusal(_unknown_key(data, schema) if is_object else "the function takes no such message", schema)
+    raise _refusal(_unknown_key(data, schema) if is_object else "the message does not match the function", schema)
 
 
 def _unknown_key(data: Mapping[Any, Any], schema: Schema) -> str:

@@ -30,7 +30,7 @@ def gateway(
 ) -> None:
     """Offer the agents of the mesh to A2A and MCP clients, in a process of its own, until Ctrl-C.
 
-    It joins through the node that runs here, as a member with the name NODE-gateway. It goes on when that node stops,
+    It joins through the node that runs here, as a member with the name NODE-gateway. It continues when that node stops,
     and can be stopped and started without it.
     """
     from mesh.cli.output.logs import show_logs

@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from mesh.extensions.http.tls import Tls
 
 AS_TYPED = {
-    "give tokens, or certificates of clients, or say no_auth=True": (
-        "give --tokens, --oidc or --client-ca, or say --no-auth"
+    "give tokens or client certificates, or pass no_auth=True": (
+        "give --tokens, --oidc or --client-ca, or pass --no-auth"
     ),
-    "certificates of clients and no_auth": "--client-ca and --no-auth",
+    "client certificates and no_auth": "--client-ca and --no-auth",
     "tokens and no_auth": "--tokens and --no-auth",
 }
 
@@ -56,7 +56,7 @@ class Gateways:
         if self.oidc is None:
             return self.tokens
         if self.tokens is not None:
-            raise Misused("--tokens and --oidc both say who may call", "give one of them")
+            raise Misused("--tokens and --oidc cannot be combined", "give one of them")
         from mesh.extensions.gateway.http.oidc import Oidc
 
         try:
@@ -91,10 +91,10 @@ def prepare(
     kinds = {kind: load_gateway(kind) for kind in entry_points("gateway") if getattr(options, kind) is not None}
     if options.keep_output:
         if "a2a" not in kinds:
-            raise Misused("--keep-output is for an A2A gateway", "add --a2a HOST:PORT")
+            raise Misused("--keep-output requires an A2A gateway", "add --a2a HOST:PORT")
         kinds["a2a"] = partial(kinds["a2a"], keep_output=True)
     if not kinds and options != Gateways():
-        raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
+        raise Misused("these options require a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
     tls = options.tls
     callers = options.callers
 
@@ -117,7 +117,8 @@ def load_gateway(kind: str) -> Any:
     except ImportError as lacking:
         if (lacking.name or "").partition(".")[0] in ("mesh", "gossamer"):
             raise
-        raise ControlError(f"the package {lacking.name} is not installed", f"pip install 'gossamer[{kind}]'") from None
+        remedy = f"run pip install '.[{kind}]' in the gossamer checkout"
+        raise ControlError(f"the package {lacking.name} is not installed", remedy) from None
 
 
 @asynccontextmanager

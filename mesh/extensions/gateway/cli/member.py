@@ -92,13 +92,13 @@ async def _serve(options: UpOptions, lines: EventLines, invitation: dict[str, An
     beside = invitation["name"]
     try:
         if invitation.get("is_down"):
-            remedy = "" if invitation["discovery"] else "if it comes back at another port, restart the gateway"
+            remedy = "" if invitation["discovery"] else "if it restarts on another port, restart the gateway"
             complain(f"{beside} is not running: the gateway starts with its last settings", remedy)
         else:
             try:
                 await node.wait_for_members(2, JOIN_S)
             except MembersMissing as failed:
-                why = f"{beside} does not let the gateway in: {failed}"
+                why = f"{beside} refused the gateway: {failed}"
                 raise ControlError(why, "was its secret changed?") from None
             (data / INVITATION).write_text(json.dumps(invitation))
         async with AsyncExitStack() as until_stop:

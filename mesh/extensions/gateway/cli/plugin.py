@@ -28,36 +28,36 @@ _detail = partial(click.option, cls=ServerOption, servers=tuple(KINDS))
 class GatewayPlugin(Plugin):
     options = (
         *(
-            click.option(f"--{kind}", metavar="HOST:PORT", help=f"Offer all agents to {kind.upper()} clients there.")
+            click.option(f"--{kind}", metavar="HOST:PORT", help=f"Address of an {kind.upper()} gateway to all agents.")
             for kind in KINDS
         ),
         _detail(
-            "--audience", default="gossamer", show_default=True, help="For whom tokens of that provider have to be."
+            "--audience", default="gossamer", show_default=True, help="The audience that OIDC tokens must have."
         ),
         _detail(
             "--oidc", metavar="URL", default=None,
-            help="Who may call at gateways: all with a token of this OpenID Connect provider.",
+            help="Gateways accept tokens from this OpenID Connect provider.",
         ),
         _detail(
             "--tokens", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_TOKENS",
-            help="Who may call at gateways: a file with a token a line.",
+            help="File of tokens that gateways accept, one per line.",
         ),
         _detail(
             "--tls-cert", type=PathName(dir_okay=False), default=None,
-            help="Answer at gateways over TLS, with this certificate (PEM).",
+            help="Serve gateways over TLS, with this certificate (PEM).",
         ),
         _detail(
             "--tls-key", type=PathName(dir_okay=False), default=None,
-            help="Its private key, if that is in another file.",
+            help="The TLS private key, if in a separate file.",
         ),
         _detail(
             "--client-ca", type=PathName(dir_okay=False), default=None,
-            help="Who may call at gateways: all with a certificate that one of these authorities has signed.",
+            help="Gateways accept client certificates signed by these CAs.",
         ),
-        _detail("--no-auth", is_flag=True, help="Let in all who reach a gateway at another address."),
+        _detail("--no-auth", is_flag=True, help="Let remote clients in without authentication."),
         _detail(
             "--host", "hosts", metavar="NAME", multiple=True,
-            help="A further host name that gateways without tokens accept. May be repeated.",
+            help="An extra host name that gateways without tokens accept. May be repeated.",
         ),
         _detail(
             "--public-url", metavar="URL", default=None,

@@ -139,19 +139,19 @@ def callers_of(
     """
     if tokens is not None:
         if no_auth:
-            raise ValueError("tokens and no_auth exclude each other")
+            raise ValueError("tokens and no_auth cannot be combined")
         if isinstance(tokens, str | PathLike):
             return Tokens.read(Path(tokens))
         return Tokens(tokens) if isinstance(tokens, Mapping) else tokens
     if tls is not None and tls.clients is not None:
         if no_auth:
-            raise ValueError("certificates of clients and no_auth exclude each other")
+            raise ValueError("client certificates and no_auth cannot be combined")
         return Certificates()
     if not is_loopback(address):
         if not no_auth:
             raise ValueError(
-                f"{address} can be reached from other machines: give tokens, or certificates of clients, or say "
+                f"{address} can be reached from other machines: give tokens or client certificates, or pass "
                 "no_auth=True"
             )
-        log.warning("anyone who can reach %s calls the agents of this mesh", address)
+        log.warning("anyone who can reach %s can call the agents of this mesh", address)
     return Anyone()

@@ -37,7 +37,7 @@ class Oidc(IssuedTokens):
         self, issuer: str, audience: str, *, claim: str = "sub", namespaces: Mapping[str, str] | None = None
     ) -> None:
         if not is_protected(issuer):
-            raise ValueError(f"a provider is named by its URL, such as https://login.example.com, not {issuer!r}")
+            raise ValueError(f"the provider must be a URL such as https://login.example.com, got {issuer!r}")
         self._audience = audience
         self._claim = claim
         self._namespaces = dict(namespaces or {})

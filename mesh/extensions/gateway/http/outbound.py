@@ -54,9 +54,9 @@ class Outbound:
             host = parts.hostname or ""
             port = parts.port or PORTS.get(parts.scheme, 0)
         except ValueError as wrong:
-            raise NotAllowed(f"{url!r} is no URL: {wrong}") from None
+            raise NotAllowed(f"{url!r} is not a valid URL: {wrong}") from None
         if parts.scheme not in PORTS or not host:
-            raise NotAllowed(f"{url!r} is no http or https URL")
+            raise NotAllowed(f"{url!r} is not an http or https URL")
         try:
             found = [str(ip_address(host))]
         except ValueError:
@@ -69,7 +69,7 @@ class Outbound:
         for each in found:
             address = ip_address(each.partition("%")[0])
             if host.lower() not in self._names and not is_public(address) and not self._is_near(address):
-                raise NotAllowed(f"{host} is {address}, which is not public: allow it by name if that is meant")
+                raise NotAllowed(f"{host} is {address}, which is not public: allow it by name if this is intended")
         return found
 
     def _is_near(self, address: Address) -> bool:
@@ -129,9 +129,7 @@ def own_machine(url: str) -> tuple[str, ...]:
 def token_now(token: Token) -> str:
     """Return the token for a request, without the line end and byte-order mark of the file that it was read from."""
     if not isinstance(given := token() if callable(token) else token, str):
-        raise ValueError(
-            f"the token is a {type(given).__name__}: give a text, or a function such as token=Path(…).read_text"
-        )
+        raise ValueError(f"token must be a string or a function such as Path(…).read_text, not {type(given).__name__}")
     text = given.removeprefix("\ufeff").strip()
     if not (text.isascii() and text.isprintable()):  # the error of the HTTP library would show it
         raise ValueError("the token has a line break or a character outside of ASCII: give only the token itself")

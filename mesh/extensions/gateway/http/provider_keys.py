@@ -111,11 +111,11 @@ async def _get(http: aiohttp.ClientSession, url: str) -> dict[str, Any]:
         async for chunk in answer.content.iter_any():
             body += chunk
             if len(body) > ANSWER_BYTES_MAX:
-                raise ValueError(f"the answer of {url} has more than {ANSWER_BYTES_MAX} bytes")
+                raise ValueError(f"the response from {url} has more than {ANSWER_BYTES_MAX} bytes")
     try:
         found = json.loads(body)
     except ValueError:
         found = None
     if not isinstance(found, dict):
-        raise ValueError(f"the answer of {url} is no JSON object")
+        raise ValueError(f"the response from {url} is not a JSON object")
     return found

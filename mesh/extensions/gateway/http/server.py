@@ -89,7 +89,7 @@ async def serving(app: App, listening: socket.socket, tls: Tls | None = None) ->
         await asyncio.wait((running, ready), return_when=asyncio.FIRST_COMPLETED)
         if running.done():
             running.result()
-            raise RuntimeError("the HTTP server did not start; its log says why")
+            raise RuntimeError("the HTTP server did not start; see its log")
         yield
     finally:
         ready.cancel()

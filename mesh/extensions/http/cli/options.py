@@ -62,7 +62,7 @@ async def listening(
             raise ControlError(f"{subject} cannot listen at {address}: {why}", "choose another (port 0: any)") from None
         if options.tls_cert is None and not is_loopback(address):
             remedy = f"add {options.option}-tls-cert, or use a proxy with TLS"
-            complain(f"{subject} and its tokens travel unencrypted", remedy)
+            complain(f"{subject} and its tokens are sent unencrypted", remedy)
         yield url
 
 

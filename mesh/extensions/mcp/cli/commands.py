@@ -13,11 +13,11 @@ from mesh.control.errors import ControlError
 
 
 @command()
-@click.option("--namespace", default="default", show_default=True, help="Of which agents.")
+@click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
 @click.option("--mesh", default=None, help="Only a node of this mesh.")
 @click.option(
     "--data", type=PathName(), metavar="NODE", default=None, envvar="GOSSAMER_DATA",
-    help="Which node, where several run: its name or its data directory.",
+    help="Name or data directory of the node, if several run here.",
 )  # fmt: skip
 def mcp(namespace: str, data: Path | None, mesh: str | None) -> None:
     """Offer the agents of the mesh as tools, on standard input and output.

@@ -42,7 +42,7 @@ def _show(trust: Trust, names: list[str], as_json: bool) -> None:
 @namespace.command()
 @click.argument("name")
 @key_option
-@click.option("--force", is_flag=True, help="Also while members are unreachable, or the namespace has open tasks.")
+@click.option("--force", is_flag=True, help="Proceed even if members are unreachable or the namespace has open tasks.")
 @node_options
 def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Make the namespace NAME private, for good. Prints who is in it.
@@ -54,20 +54,20 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
     from mesh.trust.statements import Privacy
 
     if name in RESERVED_NAMESPACES:
-        raise click.BadParameter(f"all members need {name!r}: choose another name", param_hint="NAME")
+        raise click.BadParameter(f"all members need access to {name!r}: choose another name", param_hint="NAME")
     if not re.fullmatch(r"[\w-]+", name) or len(name.encode()) > NAME_BYTES_MAX:
         raise click.BadParameter(f"use letters, digits, - and _, at most {NAME_BYTES_MAX} bytes", param_hint="NAME")
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust, held):
         if trust.is_mixed:
-            why = "members that have only the secret would not hear of it"
+            why = "members that have only the secret would not be notified"
             raise ControlError(why, f"first run: gossamer admin close --key {key_file}")
         if name not in trust.private:
             if (absent := held["absent"]) and not force:
-                why = f"unreachable: {', '.join(absent)}. They treat {name} as public until they hear of it"
+                why = f"unreachable: {', '.join(absent)}. They treat {name} as public until they reconnect"
                 raise ControlError(why, "reconnect them, or add --force")
             if not force and client.ask("task-list", namespace=name, is_open=True, limit=1)["tasks"]:
-                raise ControlError(f"{name} has open tasks, which would fail", "wait for their end, or add --force")
+                raise ControlError(f"{name} has open tasks, which would fail", "wait for them to end, or add --force")
             ending = Ending(client, key, trust, force)
             signed = key.sign(Privacy(name, *ending.cut(namespace=name)))
             ending.publish(signed)

@@ -21,7 +21,7 @@ ACTIVE = ("initializing", "processing", "checkpointing")
 
 @command()
 @click.option("--every", type=click.FloatRange(min=0.2, max=3600), default=2.0, show_default=True, help="Seconds.")
-@click.option("--once", is_flag=True, help="Print it once, and end.")
+@click.option("--once", is_flag=True, help="Print once and exit.")
 @node_options
 def top(every: float, once: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Show nodes, agents, and tasks that run and wait, until Ctrl-C.
@@ -82,4 +82,4 @@ def show(out: Output, seen: dict[str, Any]) -> None:
         states = list(dict.fromkeys(state for each in seen["tasks"] for state in each if state != "name"))
         out.note("")
         out.table([dict.fromkeys(states, 0) | each for each in seen["tasks"]], ("name", *states))
-        out.note(f"\n{seen['ended_per_s']:g} tasks ended a second. Ended tasks count if submitted within {RECENT}.")
+        out.note(f"\n{seen['ended_per_s']:g} tasks ended per second. Ended tasks count if submitted within {RECENT}.")

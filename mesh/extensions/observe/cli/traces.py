@@ -22,10 +22,12 @@ INCOMPLETE = "spans may be missing: members keep only a limited number, and lose
 @command()
 @click.argument("id", required=False)
 @click.option("--failed", is_flag=True, help="Without ID: list only traces in which something failed.")
-@click.option("--limit", type=click.IntRange(1, 200), default=20, show_default=True, help="Without ID: how many.")
+@click.option(
+    "--limit", type=click.IntRange(1, 200), default=20, show_default=True, help="Without ID: the number of traces."
+)
 @node_options
 def trace(id: str | None, failed: bool, limit: int, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Show the way of a call or task through all nodes.
+    """Show the path of a call or task through all nodes.
 
     ID is the id of a trace or of a task, or a W3C traceparent. Without it, the latest traces are listed. The spans come
     from the members, so no collector is needed.

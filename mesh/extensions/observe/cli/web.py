@@ -21,12 +21,12 @@ ADDRESS = "127.0.0.1:8088"
 
 _FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}
 _OPTIONS: dict[str, dict[str, Any]] = {
-    "write": {"is_flag": True, "help": "Let the page answer and steer tasks, submit them, and call agents."},
-    "tokens": {**_FILE, "help": "Who may use the page: a file with a token a line."},
+    "write": {"is_flag": True, "help": "Let the page submit, answer and control tasks, and call agents."},
+    "tokens": {**_FILE, "help": "File of tokens that the page accepts, one per line."},
     "tls-cert": {**_FILE, "help": "Serve the page over TLS, with this certificate (PEM)."},
-    "tls-key": {**_FILE, "help": "Its private key, if that is in another file."},
-    "client-ca": {**_FILE, "help": "Who may use the page: all with a certificate that these authorities have signed."},
-    "host": {"metavar": "NAME[:PORT]", "multiple": True, "help": "A further host name of the page. May be repeated."},
+    "tls-key": {**_FILE, "help": "The TLS private key, if in a separate file."},
+    "client-ca": {**_FILE, "help": "Authenticate page users with certificates signed by these CAs."},
+    "host": {"metavar": "NAME[:PORT]", "multiple": True, "help": "An extra host name for the page. May be repeated."},
 }
 
 
@@ -39,7 +39,7 @@ def _web_options(*, is_alone: bool) -> list[Callable[[Any], Any]]:
         metavar="HOST:PORT",
         default=ADDRESS if is_alone else None,
         show_default=is_alone,
-        help="Serve a live page of the mesh there, with /metrics, /healthz and /readyz.",
+        help="Serve a live page of the mesh at this address, with /metrics, /healthz and /readyz.",
     )
     options = [address]
     for name, settings in _OPTIONS.items():

@@ -43,7 +43,7 @@ class MetricsExtension(Extension):
         context.metrics.computed(
             "gauge",
             "certificate_remaining_seconds",
-            "Time until the node's certificate ends, and its links with it. Absent if it needs none, as on an issuer.",
+            "Time until the node's certificate expires and its links close. Absent if it needs none, as on an issuer.",
             (),
             self._certificate_remaining,
         )

@@ -103,7 +103,7 @@ async def _resolve(context: Context, given: str) -> tuple[str, list[str]]:
             return place_of(task.known)[0].trace_id, [task.id]
     except ValueError as ambiguous:
         raise NotSo(f"{ambiguous}: give more of the id") from None
-    raise NotSo(f"no task has the id {given!r}, and the id of a trace has 32 hex digits")
+    raise NotSo(f"no task has the id {given!r}, and a trace id must have 32 hex digits")
 
 
 async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Report], list[str]]:

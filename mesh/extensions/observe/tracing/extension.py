@@ -40,7 +40,7 @@ class TracingExtension(Extension):
 
                 context.spans.exporter = self._export = open_export(context, is_configured=wanted)
             except ImportError as missing:
-                log.warning("traces are not exported: %s. Install the extra: pip install 'gossamer[otel]'", missing)
+                log.warning("traces are not exported: %s. Run pip install '.[otel]' in the gossamer checkout", missing)
             except Exception as wrong:  # noqa: BLE001 - exporters raise anything for a bad setting; the node runs anyway
                 log.warning("traces are not exported: %s. Check the OTEL_* variables", wrong)
 

@@ -57,7 +57,7 @@ class Pipeline:
         if not self._is_flushed and not any(each.is_failing for each in self._exporters):
             self._changed.wait(FLUSH_S)
         if not self._is_flushed or any(each.is_failing for each in self._exporters):
-            log.warning("the collector of traces does not answer, so the last spans of this node may be lost")
+            log.warning("the trace collector does not answer, so the last spans of this node may be lost")
 
 
 class _Watched(SpanExporter):
@@ -101,7 +101,7 @@ def _exporter_names() -> list[str]:
     variables = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
     protocol = next(filter(None, map(os.environ.get, variables)), "http/protobuf").strip().lower()
     if "otlp" in names and protocol not in OTLP:
-        raise ValueError(f"the protocol of OTLP is {' or '.join(OTLP)}, not {protocol!r}")
+        raise ValueError(f"the OTLP protocol must be {' or '.join(OTLP)}, got {protocol!r}")
     return [*dict.fromkeys(OTLP[protocol] if each == "otlp" else each for each in names)]
 
 

@@ -61,7 +61,7 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
         if context.rights.guard is not None and context.rights.guard.is_out:
             return "the node was revoked"
         if context.rights.admission is not None and context.rights.admission.has_certificate_ended(context.id):
-            return "the node's certificate has ended"
+            return "the node's certificate has expired"
         if not context.disk.can_write:
             return "the node cannot write to its disk"
         if context.joining.awaits("first member"):

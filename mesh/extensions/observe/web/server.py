@@ -102,7 +102,7 @@ class _Routes:
         except TimeoutError:
             raise Refused(408, "the request did not arrive in time") from None
         except web.HTTPRequestEntityTooLarge:
-            raise Refused(413, f"a request has at most {REQUEST_BYTES_MAX} bytes") from None
+            raise Refused(413, f"a request must be at most {REQUEST_BYTES_MAX} bytes") from None
         except ValueError as wrong:
             raise Refused(400, f"this is not valid JSON: {wrong}") from None
         if not isinstance(fields, dict):

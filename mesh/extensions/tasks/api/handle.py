@@ -285,10 +285,10 @@ class TaskHandle(Generic[Result]):
             if private:
                 # This raises unless the node still runs, and has been given the right again.
                 self._tasks.require_right(private)
-                why = f"the right to the namespace {private!r} was withdrawn meanwhile"
-                raise Closed("this handle of a task", f"{why}; node.task({self.id!r}) gives a new one") from None
+                why = f"access to the namespace {private!r} was withdrawn meanwhile"
+                raise Closed("this task handle", f"{why}; node.task({self.id!r}) gives a new one") from None
             where = f"node.task({self.id!r}) finds it on any node"
-            raise Closed("waiting for a task", f"the node stopped. It goes on; {where}") from None
+            raise Closed("waiting for a task", f"the node stopped. The task continues; {where}") from None
 
     # -- result and events -------------------------------------------------------------------------------------------
 
@@ -365,7 +365,7 @@ class TaskHandle(Generic[Result]):
                 text = f"the task {self.id} has ended, but its result was not read within {timeout:g} s: wait longer"
                 raise TimeoutError(text) from error
             why = self._reason(self.known) or f"it is {self._tasks.state_of(self.known)}"
-            raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}") from error
+            raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and continues: {why}") from error
 
     async def stored_result(self, *, is_firm: bool = False, on_read: OnRead | None = None) -> bytes:
         """Wait for the end, and return the encoded result. With ``is_firm``, a provisional end does not count.
@@ -416,7 +416,7 @@ class TaskHandle(Generic[Result]):
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
         if not isinstance(after, int | float):
-            raise TypeError(f"`after` is the number of an event, not {after!r:.80}; convert text with `int(…)`")
+            raise TypeError(f"`after` must be an event number, got {after!r:.80}; convert text with `int(…)`")
         pending: list[TaskEvent] = []
         source = self._history.source
         # The history of the handle keeps no events, so this one reads from the beginning.
@@ -496,11 +496,11 @@ class TaskHandle(Generic[Result]):
         else:
             await self._retry_from(from_step, by)
         if warning := self.known.call_records.retry_warning():
-            log.warning("the task %s is sent again, but %s", self.id, warning)
+            log.warning("the task %s is retried, but %s", self.id, warning)
 
     async def _retry_from(self, from_step: str, by: str) -> None:
         if not isinstance(from_step, str):
-            raise TypeError(f"`from_step` is the name of a step, not {from_step!r:.80}")
+            raise TypeError(f"`from_step` must be the name of a step, got {from_step!r:.80}")
         await self._refresh()
         command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
         await self._command(command, "to retry a task")
@@ -582,7 +582,7 @@ class TaskHandle(Generic[Result]):
             if strict or not values.is_loose_answer(asked.returns, given):
                 values.check_answer(asked.returns, given)
         except values.ValueUnfit as wrong:
-            unfit = NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}")
+            unfit = NotAsked(self.id, f"{question!r:.200} expects another type: {wrong}")
             # If the question is closed, another type would not help.
             raise refusal_of(status, answer) or unfit from None
         if refusal_of(status, answer) is None and asked.until_ms is not None:
@@ -590,7 +590,7 @@ class TaskHandle(Generic[Result]):
             asked_ms = asked.until_ms - asked.timeout_ms
             now_ms = await self._tasks.now_ms(asked_ms)
             if now_ms >= asked.until_ms:
-                raise NotAsked(self.id, f"the time for {question!r:.200} is over")
+                raise NotAsked(self.id, f"{question!r:.200} has timed out")
         copy = status.question_records.of_children.open.get(question)
         if copy is None and status.origin_of(question) and (refusal := refusal_of(status, answer)):
             # The child may have been removed since, and could not refuse it.
@@ -618,7 +618,7 @@ class TaskHandle(Generic[Result]):
     async def _signal(self, name: str, value: Any, by: str, key: str | None, readings: tuple[Any, ...] = ()) -> None:
         check_signal_name(name)
         if key is not None and not (isinstance(key, str) and key):
-            raise ValueError(f"the key of a signal is a text that is not empty, or None, not {key!r:.80}")
+            raise ValueError(f"the key of a signal must be a non-empty string or None, got {key!r:.80}")
         what = f"the signal {name!r}"
         check_faithful(value, what)
         raw = encoded(value, what)
@@ -640,7 +640,7 @@ class TaskHandle(Generic[Result]):
             try:
                 values.check_answer(wait.returns, values.decode(raw))
             except values.ValueUnfit as wrong:
-                raise UnfitValue(f"the signal {name!r}", f"the task waits for another type: {wrong}") from None
+                raise UnfitValue(f"the signal {name!r}", f"the task expects another type: {wrong}") from None
         await self._command(signal, "a signal")
 
     def _signal_entry(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> Signaled:

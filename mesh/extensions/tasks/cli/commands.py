@@ -25,8 +25,8 @@ ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes
 
 task = Group(
     name="task",
-    help="Long work that is submitted once and ends, whatever dies meanwhile.",
-    epilog="ID is the id of a task, the beginning of that, or its key.",
+    help="Submit and manage durable tasks, which survive crashes.",
+    epilog="ID is a task's id, a prefix of it, or its key.",
     no_args_is_help=True,
     sections={
         "Tasks": (
@@ -46,7 +46,7 @@ task = Group(
     },
 )
 _id = click.argument("id")
-_by = click.option("--by", default="", help="Who wants it; the node's name by default.")
+_by = click.option("--by", default="", help="The requester to record. Default: the node's name.")
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _FILTERS = (
     click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated."),
@@ -145,22 +145,22 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @task.command()
 @click.argument("name")
 @value_parameters
-@click.option("--key", default=None, help="Submitted again under the same key, it is the same task.")
+@click.option("--key", default=None, help="Idempotency key: submitting it again returns the same task.")
 @click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
-@click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds in which it has to begin.")
+@click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds within which it must start.")
 @click.option(
-    "--at", "--delay", "start", metavar="TIME", multiple=True, help="Begin not before: 90s, 2h, or 2026-01-31T14:00."
+    "--at", "--delay", "start", metavar="TIME", multiple=True, help="Earliest start: 90s, 2h, or 2026-01-31T14:00."
 )
 @click.option("--version", default=None, help="Only agents with this version of it.")
 @click.option("--agent", default=None, help="Only agents with this name.")
-@click.option("--namespace", default="default", show_default=True, help="Of which agents.")
-@click.option("--watch", "is_watched", is_flag=True, help="Show what happens, until it ends.")
+@click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
+@click.option("--watch", "is_watched", is_flag=True, help="Show its events until it ends.")
 @_target_options
 def submit(
     name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
     start: tuple[str, ...], version: str | None, agent: str | None, namespace: str, is_watched: bool, target: Target,
 ) -> int:  # fmt: skip
-    """Have the task NAME done by an agent that offers it, and print its id.
+    """Submit the task NAME to an agent that offers it, and print its id.
 
     \b
     Give the arguments by name, as JSON, in a file, or on standard input:
@@ -200,7 +200,7 @@ def submit(
                 f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
             )
         if found.get("copies") == 1 and not target.out.json:
-            complain("only one member has this task on disk", "it is copied when other members are reached")
+            complain("only one member has this task on disk", "it is copied when other members are reachable")
         return _watch(client, target.out, found["id"], 0) if is_watched else 0
 
 
@@ -229,7 +229,7 @@ def list_(is_open: bool, limit: int | None, target: Target, **given: Any) -> Non
 @_id
 @_target_options
 def show(id: str, target: Target) -> None:
-    """Show all that is known of a task.
+    """Show the details of a task.
 
     This is why it waits, the running step with its stack, its result or its last traceback, its timeline, and the tree
     of its children. ID may also be its key.
@@ -281,7 +281,7 @@ def _watch(client: Any, out: Output, id: str, after: int) -> int:
 @task.command()
 @_id
 @value_parameters
-@click.option("--question", metavar="NAME", default=None, help="Which one, if several are open; by default the first.")
+@click.option("--question", metavar="NAME", default=None, help="The question, if several are open. Default: the first.")
 @_by
 @_target_options
 def answer(
@@ -327,7 +327,7 @@ def answer(
 @_id
 @click.argument("name")
 @value_parameters
-@click.option("--key", default=None, help="Sent again with the same name and key, it counts once.")
+@click.option("--key", default=None, help="Idempotency key: a repeated name and key counts once.")
 @_by
 @_target_options
 def signal(
@@ -413,7 +413,7 @@ def resolve(
 
 
 @task.command(
-    help=f"Send failed tasks again; their finished steps stay.{_MANY}\nA parent retries the children that it needs, so "
+    help=f"Retry failed tasks, keeping their finished steps.{_MANY}\nA parent retries the children that it needs, so "
     "filters select a child only with --name."
 )
 @_ids
@@ -432,7 +432,7 @@ def retry(ids: tuple[str, ...], from_step: str | None, by: str, target: Target, 
             found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
     if warning := found.pop("warning", ""):
         complain(warning)
-    target.out.value(found, "it is sent again")
+    target.out.value(found, "it will be retried")
     return 0
 
 
@@ -478,10 +478,10 @@ def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
         return 0
 
 
-_add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
-_add_command("resume", "Let a paused task go on.", "it goes on")
+_add_command("pause", "Pause a task at its next step.", "it pauses at its next step")
+_add_command("resume", "Resume a paused task.", "it resumes")
 _FORCE = click.Option(["--force"], is_flag=True, help="Skip its undos and its clean-up, or end those under way.")
-_add_command("cancel", "End a task where it stands.", "it is canceled", _FORCE)
+_add_command("cancel", "Cancel a task.", "it is canceled", _FORCE)
 
 
 def read_result(text: str, schema: Any, step: str) -> Reading:
@@ -494,5 +494,5 @@ def read_result(text: str, schema: Any, step: str) -> Reading:
     try:
         check_answer(schema, reading.value, remedy="give a value of the type that the step returns")
     except ValueUnfit as wrong:
-        raise Misused(f"this is no result of the step {step!r}: {wrong}", "nothing was sent") from None
+        raise Misused(f"invalid result for the step {step!r}: {wrong}", "nothing was sent") from None
     return reading

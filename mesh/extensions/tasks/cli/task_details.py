@@ -12,7 +12,7 @@ from mesh.base.escaping import escape
 from mesh.cli.output.printer import Output
 from mesh.cli.output.values import show_lines
 
-PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
+PROVISIONAL = "only a minority of the task's keepers has this outcome; it may change when the others reconnect"
 VALUE_CHARS_MAX = 2000  # of a value: about one screen
 LINES_MAX = 60  # of the timeline, and of the tree; --json prints all
 TEXT_CHARS_MAX = 100

@@ -31,7 +31,7 @@ def read_state(typed: str, offered: Sequence[str] = get_args(State)) -> str:
     if state in get_args(State):
         return state
     remedy = choices(OTHER_WORDS.get(state, state), offered, "states")
-    raise click.BadParameter(f"{typed!r} is no state; {remedy}", param_hint="--state")
+    raise click.BadParameter(f"unknown state {typed!r}; {remedy}", param_hint="--state")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,7 +112,7 @@ def _ask(client: Any, filters: Filters) -> tuple[list[dict[str, Any]], list[dict
 def _warn_of_gaps(answers: list[dict[str, Any]]) -> None:
     if silent := dict.fromkeys(name for found in answers for name in found["silent"]):
         complain(
-            f"the list may be incomplete: no answer of {', '.join(silent)}",
+            f"the list may be incomplete: no answer from {', '.join(silent)}",
             "there may be other tasks that only they know of",
         )
     if searched := max(found.get("searched") or 0 for found in answers):

@@ -615,7 +615,7 @@ class RunningAttempt:
     def _check(self, operation: Operation) -> None:
         # The thread of a plain step outlives its timeout, and must not begin new work.
         if operation.is_in_ended_try:
-            raise asyncio.CancelledError("the step that makes this call was cut short")
+            raise asyncio.CancelledError("the step that makes this call was interrupted")
         # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return

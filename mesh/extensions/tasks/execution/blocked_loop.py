@@ -38,7 +38,7 @@ class Stopwatch:
             return
         self._logged_at = now
         log.warning(
-            "%s of the task %s blocked the event loop for %.1f s, so other members may take this node for down. Make "
+            "%s of the task %s blocked the event loop for %.1f s, so other members may consider this node down. Make "
             "blocking calls in a step that is a plain `def`, or use `ctx.options(process=True)`",
             f"the step {step!r:.200}" if step else "code outside of the steps",
             self.task_id,

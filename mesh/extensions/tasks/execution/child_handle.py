@@ -157,6 +157,6 @@ class ChildHandle(TaskHandle[Result]):
 
 def _cannot_restart(method: str) -> Fatal:
     return Fatal(
-        f"a parent cannot {method} its child, since it keeps the end that it has seen: submit another child with a new "
+        f"a parent cannot {method} its child, since it keeps the recorded outcome: submit another child with a new "
         "`name=`, or let the parent fail and retry that"
     )

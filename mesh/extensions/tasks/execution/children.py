@@ -424,8 +424,8 @@ class Children:
                 # This node was revoked, which is no failure of the child.
                 return None
             # Without an end the parent would wait for ever.
-            log.exception("the end of the task %s, a child of %s, cannot be read", id, self._status.id)
-            return ChildEnded(name, id, "failed", 0, error=f"its end cannot be read: {bug!r:.1000}")
+            log.exception("the outcome of the task %s, a child of %s, cannot be read", id, self._status.id)
+            return ChildEnded(name, id, "failed", 0, error=f"its outcome cannot be read: {bug!r:.1000}")
 
     async def join(
         self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission, returns: Any

@@ -363,7 +363,7 @@ class TaskContext(BaseTaskContext, Steps):
         """
         attempt = self._attempt
         if not isinstance(name, str) or not name:
-            raise TypeError(f"the name of a patch is a text that is not empty, not {name!r:.80}")
+            raise TypeError(f"the name of a patch must be a non-empty string, got {name!r:.80}")
 
         async def decide(operation: Operation) -> bool:
             if name not in self._patches:
@@ -523,7 +523,7 @@ class TaskContext(BaseTaskContext, Steps):
         Raises ``ValueError`` if ``fraction`` is out of range, and ``UnfitValue`` for a text above 96 KiB.
         """
         if not 0.0 <= fraction <= 1.0:
-            raise ValueError(f"progress is a number from 0 to 1, not {fraction!r}")
+            raise ValueError(f"progress must be a number from 0 to 1, got {fraction!r}")
         if text is not None and len(encoded(text, "the progress text", str)) > INLINE_BYTES_MAX:
             raise UnfitValue("the progress text", f"it has more than {INLINE_BYTES_MAX} bytes; use `ctx.emit`")
 
@@ -544,7 +544,7 @@ class TaskContext(BaseTaskContext, Steps):
         """
         raw = encoded(value, "the emitted value")
         if len(raw) > INLINE_BYTES_MAX:
-            why = f"an event has at most {INLINE_BYTES_MAX} bytes; put it into node.blobs, and emit str(ref)"
+            why = f"an event must be at most {INLINE_BYTES_MAX} bytes; put it into node.blobs, and emit str(ref)"
             raise UnfitValue("the emitted value", why)
         # This call cannot wait for the keepers, so only an error bounds the memory.
         if self._attempt.journal.backlog > BACKLOG_BYTES_MAX:
@@ -589,8 +589,8 @@ class TaskContext(BaseTaskContext, Steps):
     ) -> Pending:
         if not isinstance(name, str) or not callable(function):
             raise TypeError(
-                f'a step is a name, a function and its arguments, as in `ctx.step("search", search, topic)`; '
-                f"not {name!r:.80}, {function!r:.80}"
+                'a step needs a name, a function and its arguments, as in `ctx.step("search", search, topic)`; got '
+                f"{name!r:.80}, {function!r:.80}"
             )
 
         def work(operation: Operation) -> Pending:
@@ -666,7 +666,7 @@ class TaskContext(BaseTaskContext, Steps):
         else:
             key = attempt.calls.names.use(name, STEP.get())
         if len(attempt.calls.names) == STEPS_WARNED:
-            log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
+            log.warning("the task %s has %d steps: save checkpoints to shorten its replay", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup, handles_error=handles_error) as operation:
             operation.call = call
             try:

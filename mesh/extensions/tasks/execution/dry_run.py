@@ -82,7 +82,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
     try:
         arguments = read_arguments(function, given, defaults, status.call_records).encoded
     except (ArgumentsRefused, values.ValueUnfit) as refusal:
-        return Verdict("held", f"the code here takes other arguments than it has: {refusal}")
+        return Verdict("held", f"the code here does not accept its arguments: {refusal}")
     if not (status.outcomes or status.onces.begun or status.question_records.own):
         # Nothing can differ, and a function without steps would do its real work here.
         return FITS
@@ -337,7 +337,7 @@ class DryNode:
     def __getattr__(self, name: str) -> Any:
         def refuse(*_: Any, **__: Any) -> NoReturn:
             self.used = name
-            raise Fatal(f"a check has no `agent.node.{name}`")
+            raise Fatal(f"`agent.node.{name}` is not available during a check")
 
         if name.startswith("_"):
             raise AttributeError(name)

@@ -29,7 +29,7 @@ def cleanup_note(attempt: RunningAttempt) -> str:
     if attempt.end.is_out_of_time:
         return f"its clean-up did not end within {CLEANUP_S:g} s outside of its steps, or within an hour"
     if attempt.end.cut_short:
-        return f"its clean-up was cut short in {attempt.end.cut_short!r:.200}"
+        return f"its clean-up was interrupted in {attempt.end.cut_short!r:.200}"
     if skipped := attempt.calls.replay_check.describe_skipped():
         return f"its clean-up may not have run: {skipped}"
     if attempt.end.cleanups and attempt.calls.replay_check.tolerated:
@@ -43,7 +43,7 @@ def note_of_both(first: RunningAttempt, second: RunningAttempt) -> str:
     if first.why is None:
         return f"the `once` {first.cleanup.replay.spared!r:.200} has had its effect"
     if first.cleanup.replay.has_cut_handler and second.cleanup.replay.awaited_calls:
-        return cleanup_note(first) or "it was handling an error, and that was cut short"
+        return cleanup_note(first) or "it was interrupted while handling an error"
     return cleanup_note(first)
 
 
@@ -66,5 +66,5 @@ def interrupted_calls(attempt: RunningAttempt) -> str:
         notes.append(f"the `once` {spared} completed during the cancel")
     unfinished = (name for name in attempt.end.interrupted if name not in attempt.end.cleanups)
     if names := shown_names(name for name in unfinished if name not in status.question_records.own):
-        notes.append(f"the cancel arrived in the call {names}, and the code behind it did not run")
+        notes.append(f"the cancel arrived in the call {names}, and the code after it did not run")
     return "; ".join(notes)

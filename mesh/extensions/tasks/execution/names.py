@@ -114,13 +114,13 @@ class OperationNames:
         Raises ``TypeError`` or ``ValueError`` for an invalid name, and ``NameInUse`` for a second use.
         """
         if not isinstance(name, str):
-            raise TypeError(f"the name of a step is a str, not {name!r:.80}")
+            raise TypeError(f"the name of a step must be a str, got {name!r:.80}")
         raw = name.encode(errors="replace")
         is_valid_text = raw.decode() == name
         if name.startswith(TIMER) or len(raw) > NAME_BYTES_MAX or not is_valid_text:
             raise ValueError(
-                f"the name of a step, or a question without `name=`, is valid text of at most {NAME_BYTES_MAX} bytes, "
-                f"not {name!r:.80}; pass long text as data"
+                f"the name of a step, or a question without `name=`, must be valid text of at most {NAME_BYTES_MAX} "
+                f"bytes, got {name!r:.80}; pass long text as data"
             )
         first = TIMER + NAMED + name if is_timer else name
         operation = first

@@ -71,8 +71,8 @@ log = escaping_logger("gossamer.tasks")
 @lru_cache(256)
 def _warn_unresolved(function: str) -> None:
     log.warning(
-        "the return annotation of %s is not defined at run time, so its result comes back as plain values; "
-        "import the type where the module begins",
+        "the return annotation of %s is not defined at run time, so its result comes back as plain values; import "
+        "the type at module level",
         function,
     )
 
@@ -345,7 +345,7 @@ class Step:
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
         if task.cancelling() > cancels_before and self._attempt.is_ending:
             # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
-            raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+            raise asyncio.CancelledError("the attempt has ended, so the step's outcome is discarded")
 
     def _new_try(self) -> CurrentTry:
         operation = self._operation

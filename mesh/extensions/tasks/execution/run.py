@@ -608,7 +608,7 @@ class TaskRun:
         status = self.status
         if status.starts:
             # Other code has taken them, and may have done a part of the work. A deploy must not end such a task.
-            return self._release_for_other_code(f"the code here takes other arguments than it has: {refusal}")
+            return self._release_for_other_code(f"the code here does not accept its arguments: {refusal}")
         now_ms = self._context.now_ms()
         keep_ms = function.offer.keep_ms
         _, _, message = failures.describe(refusal).text.partition(": ")

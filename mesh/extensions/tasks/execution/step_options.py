@@ -62,14 +62,14 @@ def policy_of(
 ) -> Policy:
     """Check the arguments of ``ctx.options``. Raises ``ValueError`` and ``TypeError``."""
     if retries is not None and (type(retries) is not int or retries < 0):
-        raise ValueError(f"retries is a number of further tries from 0, or None, not {retries!r:.80}")
+        raise ValueError(f"retries must be a non-negative integer or None, got {retries!r:.80}")
     classes = tuple(fatal) if isinstance(fatal, Iterable) else (fatal,)
     if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in classes):
-        raise TypeError(f"fatal has classes of exceptions, as in `fatal=(KeyError,)`; not {fatal!r:.80}")
+        raise TypeError(f"fatal must contain exception classes, as in `fatal=(KeyError,)`; got {fatal!r:.80}")
     timeout_s = None if timeout is None else positive_seconds("timeout", timeout)
     backoff_s = seconds("backoff", backoff)
     if to_seconds(backoff) < 0:
-        raise ValueError(f"backoff is a number of seconds from 0, not {backoff!r}")
+        raise ValueError(f"backoff must be a non-negative number of seconds, got {backoff!r}")
     retry_for_s = None if retry_for is None else positive_seconds("retry_for", retry_for)
     return Policy(retries, timeout_s, backoff_s, (*FATAL, *classes), bool(process), retry_for_s)
 

@@ -365,5 +365,5 @@ async def _save_late_result(journal: TaskJournal, result: StepCompleted, epoch: 
         remedy = f"if the task has failed for that, `gossamer task retry {status.id}` continues it with this result"
     else:
         remedy = "its result could not be recorded, and it must not run again"
-    text = "the `once` %.200r of the task %s has returned here, but another node has taken it for uncertain; %s"
+    text = "the `once` %.200r of the task %s has returned here, but another node has marked it uncertain; %s"
     log.warning(text, result.name, status.id, remedy)

@@ -68,8 +68,8 @@ class NotUncertain(UsageError):
     """``step`` of ``task`` is not an uncertain or failed ``once``. ``steps`` lists those that are. Nothing changed."""
 
     def __init__(self, task: str, step: str, steps: Sequence[str]) -> None:
-        others = f"these are: {', '.join(map(repr, steps))}" if steps else "it has none; `retry` sends it again"
-        super().__init__(f"{step!r} of the task {task} is no `once` without a result; {others}. Nothing changed")
+        others = f"these are: {', '.join(map(repr, steps))}" if steps else "it has none; use `retry`"
+        super().__init__(f"{step!r} of the task {task} is not an unresolved `once`; {others}. Nothing changed")
         self.task = task
         self.step = step
         self.steps = tuple(steps)
@@ -80,7 +80,7 @@ class TooFewCopies(MayHaveHappened):
 
     def __init__(self, task: str, copies: int, wanted: int) -> None:
         super().__init__(
-            f"the checkpoint of the task {task} is on {copies} members, not on {wanted}: more have to be reached"
+            f"the checkpoint of the task {task} is on {copies} of {wanted} members: more must be reachable"
         )
         self.task = task
         self.copies = copies
@@ -93,7 +93,7 @@ class UnknownTask(MeshError):
     _may_be_hidden = True
 
     def __init__(self, task: str) -> None:
-        super().__init__(f"there is no task {task!r:.80}, or it ended long ago; `node.tasks()` lists those there are")
+        super().__init__(f"there is no task {task!r:.80}, or it ended long ago; `node.tasks()` lists the known tasks")
         self.task = task
 
 
@@ -204,7 +204,7 @@ class AlreadyAnswered(MeshError):
 
     def __init__(self, task: str, question: str, by: str) -> None:
         by_whom = f" by {by}" if by else ""
-        super().__init__(f"{question!r} of the task {task} was answered{by_whom} already; that counts")
+        super().__init__(f"{question!r} of the task {task} was answered{by_whom} already; the first answer stands")
         self.task = task
         self.question = question
         self.by = by
@@ -216,8 +216,8 @@ class NotAsked(MeshError):
     The task is not waiting for that question, the question has timed out, or the answer has the wrong type.
     """
 
-    def __init__(self, task: str, why: str = "it asks nothing now") -> None:
-        super().__init__(f"the task {task} takes no such answer: {why}; nothing changed")
+    def __init__(self, task: str, why: str = "it has no open question") -> None:
+        super().__init__(f"the task {task} rejected the answer: {why}; nothing changed")
         self.task = task
         self.why = why
 

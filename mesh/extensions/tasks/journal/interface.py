@@ -99,12 +99,14 @@ def prepare(entry: JournalEntry) -> Write:
         if len(body) <= ENTRY_BYTES_MAX:
             return Write(entry, body, size=len(body))
     if size > VALUE_BYTES_MAX:
-        raise UnfitValue("the value", f"it has {size} bytes, and at most {VALUE_BYTES_MAX} fit; put it into node.blobs")
+        raise UnfitValue("the value", f"it is {size} bytes, and the limit is {VALUE_BYTES_MAX}; put it into node.blobs")
     # Only the value can be split over several lines. All other fields must fit into one.
     without_value = with_stored(entry, NOTHING) if hasattr(entry, "stored") else entry
     rest = len(encode(without_value))
     if rest > ENTRY_BYTES_MAX:
-        raise UnfitValue("this call", f"its texts, schema and `about` have {rest} bytes, of {ENTRY_BYTES_MAX} at most")
+        raise UnfitValue(
+            "this call", f"its texts, schema and `about` total {rest} bytes; the limit is {ENTRY_BYTES_MAX}"
+        )
     return Write(entry, size=size + rest)
 
 

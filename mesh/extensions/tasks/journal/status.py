@@ -567,7 +567,7 @@ class Status:
             return NotAsked(self.id, f"it has not asked {name!r:.200}")
         if name in self.outcomes or name in self.operations.cancelled:
             # The function may have acted on the timeout or the cancel, so it would never receive this answer.
-            return NotAsked(self.id, f"the time for {name!r:.200} is over")
+            return NotAsked(self.id, f"{name!r:.200} has timed out")
         if self.is_over:
             return NotAsked(self.id, f"it is {self.state}")
         return None

@@ -116,7 +116,7 @@ def prepare(
     if callable(task):
         owner, function = getattr(task, "task", (None, None))
         if owner is None or function is None:
-            raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
+            raise TypeError(f"{task!r:.200} is not a task: give a function decorated with @agent.task, or a name")
         name = function.name
         if agent is None:
             preference = Preference(owner.name, function.offer.function)
@@ -133,11 +133,11 @@ def prepare(
     name = check_word("task", name)
     check_word("namespace", namespace)
     if priority not in PRIORITIES:
-        raise ValueError(f"a priority is one of {', '.join(PRIORITIES)}, not {priority!r}")
+        raise ValueError(f"priority must be one of {', '.join(PRIORITIES)}, got {priority!r}")
     if key is not None and not isinstance(key, str):
-        raise TypeError(f"a key is a str, not {key!r:.80}")
+        raise TypeError(f"key must be a str, got {key!r:.80}")
     if version is not None and len(str(version)) > VERSION_CHARS_MAX:
-        raise ValueError(f"a version has at most {VERSION_CHARS_MAX} characters, not {version!r:.80}")
+        raise ValueError(f"version must be at most {VERSION_CHARS_MAX} characters, got {version!r:.80}")
     if delay is not None and at is not None:
         raise ValueError("give `delay` or `at`, not both")
     argument_values = arguments.values() if isinstance(arguments, dict) else (arguments,)
@@ -188,7 +188,7 @@ def _warn_of_empty_key() -> None:
 def check_signal_name(name: str) -> None:
     """Raise ``ValueError`` unless a signal can have this name."""
     if not isinstance(name, str) or not 0 < len(name) <= SIGNAL_CHARS_MAX or not name.isprintable():
-        raise ValueError(f"the name of a signal has 1 to {SIGNAL_CHARS_MAX} printable characters, not {name!r:.80}")
+        raise ValueError(f"a signal name must have 1 to {SIGNAL_CHARS_MAX} printable characters, got {name!r:.80}")
 
 
 def check_faithful(value: Any, what: str) -> None:
@@ -217,7 +217,7 @@ def _ttl_ms(ttl: float | timedelta) -> int:
 
 def _wall_ms(at: datetime) -> int:
     if not isinstance(at, datetime):
-        raise TypeError(f"`at` is a datetime with a time zone, not {at!r:.80}; for a duration use `delay`")
+        raise TypeError(f"`at` must be a datetime with a time zone, got {at!r:.80}; for a duration use `delay`")
     if at.utcoffset() is None:
         raise ValueError(f"`at` needs a time zone, since nodes may be in different ones: {at!r} has no `tzinfo`")
     return round(at.timestamp() * 1000)

@@ -254,7 +254,7 @@ def _store_defaults(raw: bytes, built: Any, build: Callable[[bytes], Any]) -> by
         elif varies:
             first_keys = next(iter(parts))
             path = "".join(f".{key}" if isinstance(key, str) else f"[{key!r}]" for key in first_keys)
-            reason = "what a `default_factory` made cannot be stored and read again, and would differ in each run"
+            reason = "the value from a `default_factory` cannot be stored and read again, and would differ in each run"
             raise _unfit(reason, path, "give the field a value, or make it in a step")
     return filled
 

@@ -623,7 +623,7 @@ class Assigner:
             try:
                 await work
             except MeshError as failed:
-                log.info("writing to the task %s failed, and is tried again: %s", task.id, failed)
+                log.info("writing to the task %s failed; retrying: %s", task.id, failed)
             finally:
                 # Changes were not evaluated during the write, and no further one may follow.
                 task.is_writing = False
@@ -825,7 +825,7 @@ class Assigner:
         try:
             answer = await self._context.request(node, OFFER, body, timeout=ANSWER_S)
         except MeshError as failed:
-            log.info("%s did not answer to an offer of %d tasks: %s", node.short, len(offers), failed)
+            log.info("%s did not respond to an offer of %d tasks: %s", node.short, len(offers), failed)
             self._forget_slots(node)
             # Perhaps only the answer was lost. The node stays the assignee until it is down or denies running them.
             self._ask_owners_soon()

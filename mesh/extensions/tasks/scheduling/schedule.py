@@ -113,7 +113,7 @@ class Schedule:
                 last_warning = ""
             except MeshError as failed:
                 if str(failed) != last_warning:
-                    log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
+                    log.warning("the scheduled task %s was not submitted; retrying: %s", self._last_key, failed)
                 wait_s = AGAIN_S
                 last_warning = str(failed)
             await self._sleep_towards(self._context.clock() + wait_s + 0.001)
@@ -165,7 +165,7 @@ class Schedule:
         if due_ms <= (self._get(RESTORED_AT) or 0) <= now_ms:
             if previous_ms is not None:
                 self._set(self._run_key, previous_ms)
-            text = "the run of %s at %s is left out: a member was restored from a backup since, so it may have run"
+            text = "the run of %s at %s is skipped: a member was restored from a backup since, so it may have run"
             log.warning(text, self._last_key, when(due_ms))
         elif previous_ms is None or previous_ms == due_ms or not await self._is_active(previous_ms):
             # This comes first. After a crash in between, the next run would otherwise overlook this one and overlap it.
@@ -174,7 +174,7 @@ class Schedule:
         else:
             # It may be known only from the last time, which is about to change.
             self._set(self._run_key, previous_ms)
-            text = "the run of %s at %s is left out: that of %s has not ended"
+            text = "the run of %s at %s is skipped: the run at %s has not ended"
             log.warning(text, self._last_key, when(due_ms), when(previous_ms))
         # This comes last, so that a failed submission is repeated. Another node may have got further meanwhile.
         self._set(self._last_key, max(due_ms, self._get(self._last_key) or due_ms))

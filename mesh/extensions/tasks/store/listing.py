@@ -153,12 +153,12 @@ def _check(state: object, name: object, namespace: object, limit: object) -> Non
         word = str(state).lower()
         close = ["processing"] if word == "running" else get_close_matches(word, STATES, 1)
         remedy = f"did you mean {close[0]!r}?" if close else f"use one of {', '.join(STATES)}"
-        raise ValueError(f"{state!r:.80} is not a state of a task: {remedy}")
+        raise ValueError(f"unknown task state {state!r:.80}: {remedy}")
     for what, given in (("name", name), ("namespace", namespace)):
         if given is not None and not isinstance(given, str):
-            raise ValueError(f"{what} is a str or None, not {given!r:.80}")
+            raise ValueError(f"{what} must be a str or None, got {given!r:.80}")
     if limit is not None and (type(limit) is not int or limit < 0):
-        raise ValueError(f"limit is a number of tasks from 0, or None, not {limit!r:.80}")
+        raise ValueError(f"limit must be a non-negative integer or None, got {limit!r:.80}")
 
 
 async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None) -> int | None:
@@ -169,7 +169,7 @@ async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None
     seconds = to_seconds(since)
     # Unlike ``seconds < 0``, this also refuses NaN.
     if not isinstance(seconds, int | float) or not seconds >= 0:
-        raise ValueError(f"since is a number of seconds from 0, a timedelta or a datetime, not {since!r:.80}")
+        raise ValueError(f"since must be non-negative seconds, a timedelta or a datetime, got {since!r:.80}")
     return await store.records.clock.now_ms() - round(min(seconds, SINCE_MAX_S) * 1000)
 
 

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 _FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}
 _OPTIONS: dict[str, dict[str, Any]] = {
     "-origin": {"metavar": "URL", "multiple": True, "help": "A site whose pages may open rooms. May be repeated."},
-    "-tokens": {**_FILE, "help": "Who may use the rooms: a file with a token a line."},
+    "-tokens": {**_FILE, "help": "File of tokens for Yjs clients, one per line."},
     "-tls-cert": {**_FILE, "help": "Serve the rooms over TLS, with this certificate (PEM)."},
-    "-tls-key": {**_FILE, "help": "Its private key, if that is in another file."},
-    "-client-ca": {**_FILE, "help": "Who may use the rooms: all with a certificate from these authorities."},
-    "-host": {"metavar": "NAME", "multiple": True, "help": "A further host name of the rooms. May be repeated."},
+    "-tls-key": {**_FILE, "help": "The TLS private key, if in a separate file."},
+    "-client-ca": {**_FILE, "help": "Authenticate Yjs clients with certificates signed by these CAs."},
+    "-host": {"metavar": "NAME", "multiple": True, "help": "An extra host name for the Yjs server. May be repeated."},
 }
 
 

@@ -33,7 +33,7 @@ def prepare_rooms(
     if (address := options.address) is None:
         return lambda node: nullcontext()
     if find_spec("pycrdt") is None:
-        raise ControlError("--yjs needs an extra", "pip install 'gossamer[yjs]'")
+        raise ControlError("--yjs needs an optional dependency", "run pip install '.[yjs]' in the gossamer checkout")
     from mesh.extensions.yjs.cli.server import YjsServer
 
     # All clients may share one token, and reconnect at once. Their rechecks count as requests too.

@@ -65,7 +65,7 @@ def agents(world: World) -> None:
                 match rng.choice(("double", "double", "book", "units")):
                     case "double":
                         if await node.node.call("double", count, timeout=20.0) != 2 * count:
-                            raise Violated(f"2 x {count} is something else")
+                            raise Violated(f"wrong result for 2 x {count}")
                         answered["double"] += 1
                     case "book":
                         await node.node.call("book", slot, timeout=20.0)

@@ -29,7 +29,7 @@ def clerk(name: str, **options: Any) -> Node:
         nonlocal running
         running += 1
         if running > AT_ONCE:
-            raise Violated(f"an agent that takes {AT_ONCE} calls has {running}")
+            raise Violated(f"an agent limited to {AT_ONCE} calls is running {running}")
         try:
             await asyncio.sleep(0.04)
         finally:
@@ -87,9 +87,7 @@ def crowd(world: World) -> None:
                     await asyncio.sleep(0.01 + rng.random() * 0.1)
                 except MeshError as error:
                     if is_double:
-                        raise Violated(
-                            f"a call that may be repeated failed: {type(error).__name__}: {error}"
-                        ) from error
+                        raise Violated(f"an idempotent call failed: {type(error).__name__}: {error}") from error
                     lost[type(error).__name__] += 1
                     break
         waiting.discard(caller)

@@ -40,7 +40,7 @@ def keepers(world: World) -> None:
     reader = world.nodes[-1]
     for id, data in stored.items():
         if world.run_in(reader, reader.node.blobs.get(id)) != data:
-            raise Violated(f"{id} has other data than was put")
+            raise Violated(f"{id} differs from the data that was put")
     world.found(f"{len(stored)} blobs on their keepers")
 
 

@@ -210,7 +210,7 @@ async def test_push_targets_are_told_once(clients: Any) -> None:
         await eventually(lambda: any(_state(each) == "TASK_STATE_COMPLETED" for each in told), 60)
         assert len(told) == len({str(each) for each in told})
         for url in (f"http://127.0.0.1:{server.port}/hook", "file:///hook"):  # only localhost is allowed, by name
-            with pytest.raises(InvalidParamsError, match="no push goes there"):
+            with pytest.raises(InvalidParamsError, match="invalid push target"):
                 await one.create_task_push_notification_config(TaskPushNotificationConfig(task_id=task.id, url=url))
     assert [_state(each) for each in told if _state(each)] == ["TASK_STATE_WORKING", "TASK_STATE_COMPLETED"]
 

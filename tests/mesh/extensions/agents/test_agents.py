@@ -165,7 +165,7 @@ def test_a_full_provider_refuses_and_the_next_one_is_asked(world: World, mesh) -
     assert {answer[-1] for answer in world.run(crowd(2))} == {"a", "b"}
     answers = world.run(crowd(3))
     (refused,) = [each for each in answers if isinstance(each, Exception)]
-    assert isinstance(refused, ProvidersBusy) and "many calls" in str(refused)
+    assert isinstance(refused, ProvidersBusy) and "limit of open calls" in str(refused)
 
 
 def test_map_spreads_a_list_and_keeps_its_order(world: World, mesh) -> None:

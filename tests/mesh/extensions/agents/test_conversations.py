@@ -53,7 +53,7 @@ def test_what_was_noted_comes_once_with_the_next_turn(world: World, caller) -> N
     talk.observe({"line": 3})
     assert world.run(caller.call("reply", "why?", conversation=talk)) == ["a file was opened", {"line": 3}, "why?"]
     assert world.run(caller.call("reply", "and?", conversation=talk))[2:] == ["why?", "and?"]
-    with pytest.raises(ValueError, match="noted already"):
+    with pytest.raises(ValueError, match="already queued"):
         for each in range(1000):
             talk.observe(each)
 

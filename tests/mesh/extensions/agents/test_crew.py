@@ -106,7 +106,7 @@ def test_a_call_that_the_topology_forbids_is_refused_by_name(world: World, topol
 @pytest.mark.parametrize(
     "was, now, said",
     [
-        ('center = "boss"', "", "needs a center"),
+        ('center = "boss"', "", "center of a star"),
         ("worker.py", "nobody.py", "there is no nobody.py"),
         ("config", "confg", "agents.worker.confg is not a setting.*did you mean 'config'"),
         ('"star"', '"ring"', "topology cannot be 'ring'.*mesh, star, layers"),

@@ -102,7 +102,7 @@ def test_an_order_has_everybody_once_with_scores_from_0_to_1(history, seed) -> N
 
 
 def test_weights_are_checked() -> None:
-    with pytest.raises(ValueError, match="above 0"):
+    with pytest.raises(ValueError, match="not all zero"):
         ScoreWeights(performance=0, match=0, free=0)
 
 

@@ -75,7 +75,7 @@ def test_it_raises_providers_busy_at_the_first_deadline(world: World, mesh, call
 
     async def waited_s() -> float:
         began = asyncio.get_running_loop().time()
-        with pytest.raises(ProvidersBusy, match="many calls"):
+        with pytest.raises(ProvidersBusy, match="limit of open calls"):
             await agent.node.call("sleep", 1, timeout=call_s)
         return asyncio.get_running_loop().time() - began
 

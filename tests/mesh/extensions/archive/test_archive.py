@@ -385,7 +385,7 @@ def test_each_wrong_filter_is_named(world: World) -> None:
     assert not history(world, node, state={"failed", "canceled"})
     wrong: dict[str, Any] = {"limit": 0, "kind": "events", "state": 5, "id": None, "name": len}
     for name, given in wrong.items():
-        with pytest.raises(ValueError, match=f"^{name} is [^;]*, not {given!r}$"):
+        with pytest.raises(ValueError, match=f"^{name} must be [^;]*, not {given!r}$"):
             history(world, node, **{name: given})
 
 
@@ -472,7 +472,7 @@ async def test_the_default_archive_is_bounded_in_size_and_age(tmp_path: Path) ->
     [
         (["--state", "pending"], "task list"),
         (["--state", "faild"], "failed"),
-        (["--archive", "sqlite:///nowhere/a.db"], "is no file"),
+        (["--archive", "sqlite:///nowhere/a.db"], "is not a file"),
         (["--archive", "db/mesh"], "malformed"),
         (["--mirror", "main", "--calls"], "cannot be combined"),
     ],

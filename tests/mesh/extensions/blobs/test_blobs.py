@@ -119,7 +119,7 @@ def test_wrong_input_names_the_cause(world: World, mesh, tmp_path: Path) -> None
     blobs = mesh[0].node.blobs
     with pytest.raises(FileNotFoundError, match="missing"):
         world.run(blobs.put(tmp_path / "missing"))
-    with pytest.raises(TypeError, match="path of a file"):
+    with pytest.raises(TypeError, match="a file path"):
         world.run(blobs.put(5))
     with pytest.raises(ValueError, match="blob-"):
         world.run(blobs.get("nonsense"))

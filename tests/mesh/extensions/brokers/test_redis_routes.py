@@ -169,7 +169,8 @@ async def test_the_command_runs_beside_a_node_until_a_signal(server: Redis, clie
 
 
 @pytest.mark.parametrize(
-    ("place", "words"), [("?stream=jobs", "no stream"), ("/99?stream=a", "lower number"), ("?channel=a.*", "pattern")]
+    ("place", "words"),
+    [("?stream=jobs", "not a stream"), ("/99?stream=a", "lower database number"), ("?channel=a.*", "pattern")],
 )
 async def test_a_wrong_place_names_its_remedy(server: Redis, client: Any, place: str, words: str) -> None:
     from mesh.extensions.brokers.redis import create

@@ -336,7 +336,7 @@ QUEUE = MemoryBroker()
         ((QUEUE, "call:a?batch=0"), "from 1 to"),
         ((QUEUE, "topic:a.#"), "'\\*\\*'"),
         ((QUEUE, "task:a", QUEUE), "name another place"),
-        ((QUEUE, "task:a", "topic:b"), "dead letters go to a broker"),
+        ((QUEUE, "task:a", "topic:b"), "dead letters must go to a broker"),
     ],
 )
 def test_a_wrong_route_is_refused_with_its_remedy(ends: tuple[Any, ...], words: str) -> None:

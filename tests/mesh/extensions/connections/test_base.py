@@ -78,7 +78,7 @@ def test_where_a_password_comes_from(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 def test_a_missing_extra_and_an_unknown_scheme_name_the_remedy() -> None:
     drivers = Drivers[object]("broker", {"x": "no_such_module:X[ex]"})
-    with pytest.raises(MissingExtra, match=r"gossamer\[ex\]"):
+    with pytest.raises(MissingExtra, match=r"install '\.\[ex\]'"):
         drivers.parse("x://a")
     with pytest.raises(InvalidUrl, match=r"y://.*x://"):
         drivers.parse("y://a")

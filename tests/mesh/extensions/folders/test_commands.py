@@ -73,7 +73,7 @@ def test_push_follow_list_and_delete(machines):
     printed = desk.run("folder push site site")
     assert "skipped (hidden): .env" in printed and "\x1b" not in printed
     eventually(lambda: read_files(attic.home / "copy") == {"a": b"1"}, within_s=30)
-    assert "another command pulls" in attic.run("folder pull site copy", 1)
+    assert "another command is pulling" in attic.run("folder pull site copy", 1)
 
     node.kill()
     node.wait()

@@ -294,7 +294,7 @@ async def test_a_skill_that_cannot_be_reached_has_an_error_with_its_cause() -> N
         for client, skill, error, words in (
             (everyone, "secret", UnsupportedOperationError, "only by boss"),
             (one, "chat", UnsupportedOperationError, "only by boss"),
-            (everyone, "typo", InvalidParamsError, "there are: "),
+            (everyone, "typo", InvalidParamsError, "available: "),
             (await mesh.client(OWNER, path="/agents/away"), "", InternalError, "no agent 'away' is available"),
             (await mesh.client(OWNER, path="/agents/away/skills/x"), "", InternalError, "with the skill 'x'"),
         ):

@@ -107,13 +107,13 @@ async def test_keep_output_is_a_setting(home: dict[str, str], tmp_path: Path, so
 def test_what_a_gateway_cannot_do_is_said_at_once(tmp_path: Path) -> None:
     with pytest.raises(Misused, match="no gateway"):
         main({}, None, as_json=False)
-    with pytest.raises(Misused, match="for an A2A gateway"):
+    with pytest.raises(Misused, match="requires an A2A gateway"):
         prepare(Gateways(keep_output=True))
     with pytest.raises(Misused, match="--tls-cert"):
         _ = Gateways(a2a="127.0.0.1:0", client_ca=tmp_path / "ca.pem").tls
     for provider in ("login.example.com", "http://login.example.com"):  # whose keys anyone on the way could replace
-        with pytest.raises(Misused, match="its URL"):
+        with pytest.raises(Misused, match="must be a URL"):
             _ = Gateways(a2a="127.0.0.1:0", oidc=provider).callers
-    with pytest.raises(Misused, match="both say"):
+    with pytest.raises(Misused, match="cannot be combined"):
         _ = Gateways(a2a="127.0.0.1:0", oidc="https://login.example.com", tokens=tmp_path / "tokens").callers
     assert Gateways(a2a="127.0.0.1:0", oidc="https://login.example.com").callers.scheme == "bearer"

@@ -157,8 +157,8 @@ async def test_keys_outlast_a_short_outage_but_not_a_long_one(provider: Provider
     ("body", "cause"),
     [
         (bytes(ANSWER_BYTES_MAX + 1), f"more than {ANSWER_BYTES_MAX} bytes"),
-        (b"<html>", "no JSON object"),
-        (b"[]", "no JSON object"),
+        (b"<html>", "not a JSON object"),
+        (b"[]", "not a JSON object"),
         (b"{}", "not an https URL"),
     ],
     ids=["endless", "page", "list", "empty"],

@@ -137,7 +137,7 @@ async def test_mcp_asks_one_question_after_the_other(nodes: Nodes, transport: st
         nodes.show_when(first["task"], lambda task: len(task["questions"]) == 2)
         second = next_call(await client.call_tool("answer_task", {**first, "answer": "M"}))
         assert (first["question"], second["question"]) == ("Which size?", "How many?")
-        for call, words in ((first, "already"), (second, "wants another type")):
+        for call, words in ((first, "already"), (second, "expects another type")):
             refused = await client.call_tool("answer_task", {**call, "answer": "S"})
             assert refused.is_error and words in refused.content[0].text
         assert (await client.call_tool("answer_task", {**second, "answer": 3})).content[0].text == '["M", 3]'

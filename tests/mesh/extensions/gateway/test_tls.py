@@ -141,7 +141,7 @@ async def test_tokens_over_tls_need_no_certificate(nodes: Any, authority: Author
         httpx2.AsyncClient(verify=as_client(authority)) as http,
     ):
         assert (await http.post(gateway.url, json={})).status_code == 401
-    with pytest.raises(ValueError, match="exclude"):
+    with pytest.raises(ValueError, match="cannot be combined"):
         MCPGateway(nodes[1], tls=Tls(authority.sign("server"), clients=authority.path), no_auth=True)
     with pytest.raises(ValueError, match=r"certificates.*clients"):
         MCPGateway(nodes[1], "0.0.0.0:0", tls=tls)
@@ -157,7 +157,7 @@ def wrong_files() -> dict[str, tuple[Callable[[Authority, Path], Any], str]]:
     locked = key_in_pem(ec.generate_private_key(ec.SECP256R1()), b"word")
     return {
         "no PEM": (lambda ca, dir: (written(dir / "x", b"hello"),), "x has no certificate in PEM"),
-        "no key": (lambda ca, dir: (ca.path,), "authority.pem has no private key in PEM: give the file of the key"),
+        "no key": (lambda ca, dir: (ca.path,), "authority.pem has no private key in PEM: also give the key file"),
         "key of another": (lambda ca, dir: (ca.sign("a"), ca.sign("b")), "b.pem does not belong to the certificate in"),
         "key with a passphrase": (lambda ca, dir: (ca.sign("a"), written(dir / "k", locked)), "openssl pkey"),
         "expired": (lambda ca, dir: (ca.sign("a", days=(-9, -2)),), "a certificate expired on 20"),

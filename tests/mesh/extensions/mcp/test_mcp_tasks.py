@@ -85,7 +85,7 @@ async def check_forms(client: Client, user: User) -> None:
     user.answers = [{"size": "M"}, {"answer": True}]
     assert text(await client.call_tool("order")) == "M True from shop"
     assert user.asked == ['Which?\n\n{"stock": 3}', "Sure?"]
-    for answer, words in (("decline", "declined"), ("cancel", "dismissed"), ({"answer": "x"}, "wants another type")):
+    for answer, words in (("decline", "declined"), ("cancel", "dismissed"), ({"answer": "x"}, "expects another type")):
         user.answers = [answer]
         result = await client.call_tool("quiz", {"count": 1})
         assert result.is_error and words in text(result)

@@ -277,7 +277,7 @@ def test_a_clean_up_that_the_function_cancels_is_reported(world: World) -> None:
     bookings = Bookings(world, job)
     world.run_for(1.0)
     world.run(bookings.task.cancel())
-    assert "its clean-up was cut short in 'refund'" in bookings.error()
+    assert "its clean-up was interrupted in 'refund'" in bookings.error()
 
 
 def test_a_clean_up_that_waits_for_a_slot_says_so(world: World) -> None:

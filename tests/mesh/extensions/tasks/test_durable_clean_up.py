@@ -190,10 +190,10 @@ def test_a_cancel_amid_the_handling_of_an_error_is_never_silent(world: World, bl
     world.run_for(60.0)
     error = world.run(order.task.refresh()).error
     if block != "except ValueError":
-        assert order.ledger == ["pay", "release", "mail", "refund"] and "cut short" not in error
+        assert order.ledger == ["pay", "release", "mail", "refund"] and "interrupted" not in error
     else:
         # Python does not enter this block for a cancel, so it may as well be further work.
-        assert "refund" not in order.ledger and "cut short" in error
+        assert "refund" not in order.ledger and "interrupted while handling" in error
 
 
 def test_the_clean_up_after_a_timeout_has_time_for_its_steps(world: World) -> None:

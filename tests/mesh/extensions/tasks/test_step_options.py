@@ -45,10 +45,10 @@ class Failing:
         (Failing({"fatal": (LookupError,)}), [], "KeyError"),
         (Failing({"retries": 1, "timeout": 3}, seconds=9), [4], "TookTooLong: the step 'read' ran longer than 3 s"),
         (Failing({"timeout": 3}, "once", seconds=9), [], "Uncertain"),
-        (Failing({"retries": -1}, retries=0), None, "retries is a number"),
+        (Failing({"retries": -1}, retries=0), None, "retries must be a non-negative"),
         (Failing({"retries": 2, "backoff": 301}), [301, 301], "KeyError"),
-        (Failing({"backoff": -1}, retries=0), None, "backoff is a number"),
-        (Failing({"fatal": "KeyError"}, retries=0), None, "fatal has classes"),
+        (Failing({"backoff": -1}, retries=0), None, "backoff must be a non-negative"),
+        (Failing({"fatal": "KeyError"}, retries=0), None, "fatal must contain"),
     ],
 )
 def test_a_step_has_its_tries_and_then_ends_the_task(

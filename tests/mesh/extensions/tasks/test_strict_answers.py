@@ -18,7 +18,7 @@ from tests.mesh.test_client import connect
 
 UNFIT = ["a"]
 FIT = [1]
-REFUSAL = "wants another type"
+REFUSAL = "expects another type"
 
 with_and_without_strict = pytest.mark.parametrize(("options", "accepted"), [({"strict": True}, FIT), ({}, UNFIT)])
 

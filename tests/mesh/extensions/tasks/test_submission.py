@@ -111,8 +111,8 @@ def test_a_task_for_one_agent_waits_for_that_one(world: World) -> None:
         ({"at": 5}, "use `delay`"),
         ({"delay": "5"}, "seconds or a timedelta"),
         ({"delay": 1, "at": datetime(2030, 1, 1, tzinfo=UTC)}, "not both"),
-        ({"ttl": timedelta(0)}, "above 0"),
-        ({"agent": "a/b"}, "a name of agent"),
+        ({"ttl": timedelta(0)}, "must be a positive"),
+        ({"agent": "a/b"}, "the name of agent"),
     ],
 )
 def test_wrong_options_are_refused(options: dict[str, Any], error: str) -> None:
@@ -129,7 +129,7 @@ def test_a_function_gives_its_name_and_checks_its_arguments() -> None:
     assert (found.name, found.namespace, found.version, returns) == ("job", "team", "2", list[int])
     with pytest.raises(TypeError, match="numbr"):
         prepare(job, {"numbr": 1})
-    with pytest.raises(TypeError, match="no task"):
+    with pytest.raises(TypeError, match="not a task"):
         prepare(print)
 
 

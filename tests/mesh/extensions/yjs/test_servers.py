@@ -191,7 +191,7 @@ def test_the_option_names_its_missing_extra(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setitem(sys.modules, "pycrdt", None)
     with pytest.raises(ControlError) as raised:
         prepare_rooms(YjsOptions(address="127.0.0.1:0"))
-    assert "gossamer[yjs]" in raised.value.remedy
+    assert "pip install '.[yjs]'" in raised.value.remedy
 
 
 @pytest.mark.parametrize(("root", "prefix"), [("", ""), ("/api", ""), ("/api", "/api")])

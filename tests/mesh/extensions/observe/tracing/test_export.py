@@ -192,7 +192,7 @@ async def test_calls_and_the_stop_end_while_an_export_still_waits(
 @pytest.mark.parametrize(
     ("name", "value", "warning"),
     [
-        ("OTEL_EXPORTER_OTLP_PROTOCOL", "smoke", "not 'smoke'"),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "smoke", "got 'smoke'"),
         ("OTEL_TRACES_EXPORTER", "smoke", "no installed package has the exporter 'smoke'"),
         ("OTEL_TRACES_EXPORTER", "none", ""),
         ("OTEL_SDK_DISABLED", "true", ""),

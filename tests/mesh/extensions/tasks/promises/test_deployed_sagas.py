@@ -176,7 +176,7 @@ def test_a_retry_after_a_refund_continues_with_a_warning(saga: Saga, caplog: pyt
     saga.wake()
     saga.can_ship = True
     saga.command("retry")
-    assert "is sent again, but it has run 'refund' to handle an error" in caplog.text
+    assert "is retried, but it has run 'refund' to handle an error" in caplog.text
     assert "is retried: it has run 'refund' to handle an error" in caplog.text
     assert saga.effects == ["charge", "refund", "ship"]
 
