@@ -60,7 +60,7 @@ def worker(name: str, **options: Any) -> Node:
     async def total_of(ctx: TaskContext, steps: int) -> int:
         at, total = ctx.restored or (0, 0)
         if at < CHECKPOINTS[ctx.id]:
-            LOST.append(f"{ctx.id} resumed at {at}, but its checkpoint was {CHECKPOINTS[ctx.id]}")
+            LOST.append(f"{ctx.id} goes on at {at}, and {CHECKPOINTS[ctx.id]} was kept")
         while at < steps:
             total = await ctx.step(f"add {at}", add, ctx.id, total, at)
             at += 1
@@ -144,7 +144,7 @@ def check_sum(world: World, task: Any, steps: int) -> list[Any]:
     events = check_ended(world, task, ENDED_WITHIN_S)
     found = world.run(task.result())
     if found != steps * (steps - 1) // 2:
-        raise Violated(f"the task {task.id} returned {found}")
+        raise Violated(f"the task {task.id} came to {found}")
     if len(PAID[task.id]) > 1:
         raise Violated(f"the `once` of {task.id} ran {len(PAID[task.id])} times")
     if LOST:
@@ -193,7 +193,7 @@ def task_owner_killed(world: World) -> None:
     world.run_until(watching.done, within=ENDED_WITHIN_S)
     watching.result()
     if events != check_sum(world, task, STEPS):
-        raise Violated("a watcher's events differ from the stored ones")
+        raise Violated("a watcher saw other events than are kept")
     repeated = sum(RAN.values()) - STEPS
     if repeated > kills:
         raise Violated(f"{repeated} steps were repeated after {kills} kills: {RAN}")
@@ -339,7 +339,7 @@ def task_scale_down(world: World) -> None:
         if result != 7 or PAID[id] != [7]:
             raise Violated(f"{id} returned {result}, and paid {PAID[id]}")
     if uncertain := [id for id in sums if "pay" not in world.run(stays.node.task(id).refresh()).steps]:
-        raise Violated(f"a `once` was interrupted in {uncertain}")
+        raise Violated(f"a `once` was cut short in {uncertain}")
     if repeated := [step for step, times in RAN.items() if times > 1]:
         raise Violated(f"steps ran twice: {repeated}")
     world.found(f"the last node had stopped after {took:.2f} s")
@@ -454,7 +454,7 @@ def task_schedule(world: World) -> None:
     minutes = int(world.now // 60)
     found = runs(10)
     if len(found) != minutes or not all(1 <= times <= 2 for times in found):
-        raise Violated(f"in {minutes} minutes with a partition it ran {found} times")
+        raise Violated(f"in {minutes} minutes with a cut it ran {found} times")
     world.sometimes(max(found) > 1, "it ran on both sides of a cut")
     rng.choice(list(world.nodes)).kill()
     world.run_for(125.0)
