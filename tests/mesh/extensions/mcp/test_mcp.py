@@ -171,7 +171,7 @@ async def test_a_token_opens_its_namespace_only(nodes: Any) -> None:
 async def test_another_address_needs_tokens_or_a_word(nodes: Any) -> None:
     with pytest.raises(ValueError, match="tokens"):
         MCPGateway(nodes[1], "0.0.0.0:0")
-    with pytest.raises(ValueError, match="exclude"):
+    with pytest.raises(ValueError, match="cannot be combined"):
         MCPGateway(nodes[1], tokens={TOKEN: Caller("ada")}, no_auth=True)
     assert MCPGateway(nodes[1], "0.0.0.0:0", no_auth=True).is_known is False
 
