@@ -11,6 +11,7 @@ from pathlib import Path
 
 # Patterns of test ids, each with the reason why no stage can run those tests.
 EXCUSED = {
+    "tests/vm/*": "emulation is too slow for this run; `make test-vm` runs them",
     "*/test_registry_drivers.py::*Dnsmasq]": "nodes only read DNS, so the tests that write do not apply",
     "*/test_registry_drivers.py::*None*": "real nodes need a server; simulated ones use the registry in memory",
     "*::test_histories_of_etcd_get_their_published_verdicts*": "the histories are Porcupine's, and are not shipped",
