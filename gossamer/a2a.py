@@ -1,4 +1,4 @@
-"""The Agent2Agent (A2A) protocol. Needs ``pip install 'gossamer[a2a]'``.
+"""The Agent2Agent (A2A) protocol. Needs ``pip install '.[a2a]'`` in the gossamer checkout.
 
 ``A2AGateway`` serves the agents of a mesh to A2A clients. ``A2ABackend`` connects ``Node.remote`` to A2A agents
 outside of the mesh. To offer such an agent to all members, use ``Node.import_a2a``.

@@ -15,5 +15,5 @@ def importing_extra(name: str) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as missing:
-        missing.add_note(f"gossamer.{name} needs an extra: pip install 'gossamer[{name}]'")
+        missing.add_note(f"gossamer.{name} needs an extra: pip install '.[{name}]' in the gossamer checkout")
         raise

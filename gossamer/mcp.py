@@ -1,4 +1,4 @@
-"""The Model Context Protocol (MCP). Needs ``pip install 'gossamer[mcp]'``.
+"""The Model Context Protocol (MCP). Needs ``pip install '.[mcp]'`` in the gossamer checkout.
 
 ``MCPGateway`` serves the capabilities and tasks of a mesh as MCP tools. To offer the tools of an MCP server to all
 members, use ``Node.import_mcp``.

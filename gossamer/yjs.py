@@ -1,4 +1,4 @@
-"""Yjs rooms for editors in browsers. Needs ``pip install 'gossamer[yjs]'``.
+"""Yjs rooms for editors in browsers. Needs ``pip install '.[yjs]'`` in the gossamer checkout.
 
 ``Rooms`` serves the y-websocket protocol in an aiohttp or ASGI app, and gives Python the same documents.
 """

@@ -79,7 +79,7 @@ for extra in ("a2a", "mcp", "yjs"):
         print(*missing.__notes__)
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert all(f"pip install 'gossamer[{extra}]'" in done.stdout for extra in ("a2a", "mcp", "yjs")), done.stderr
+    assert all(f"pip install '.[{extra}]'" in done.stdout for extra in ("a2a", "mcp", "yjs")), done.stderr
 
 
 def test_examples_import_public_names_only() -> None:

@@ -106,7 +106,7 @@ def _check_sizes(archive: zipfile.ZipFile, file_bytes: int) -> None:
 def _load(source: Source, *, has_results: bool) -> Any:
     # openpyxl uses defusedxml if it finds it, and without it expands the entities of XML.
     if not (find_spec("openpyxl") and find_spec("defusedxml")):
-        remedy = f"install it: pip install 'gossamer[xlsx]', or {SAVE_AS_UTF_8}"
+        remedy = f"install it: pip install '.[xlsx]' in the gossamer checkout, or {SAVE_AS_UTF_8}"
         raise BadFile([Problem("reading a workbook requires the xlsx extra", remedy)])
     import openpyxl
 

@@ -155,7 +155,8 @@ async def main() -> None:
         Line("their rate, in requests", seen.ratio(RATE, REQUEST), "x", at_least=RATE_MIN),
     ]
     notes = [f"medians of {ROUNDS} rounds; bodies of {BODY_BYTES + 2} bytes; Ray neither signs nor encrypts"]
-    show("agents", lines, notes if has_ray else [*notes, "ray is not installed: pip install 'gossamer[bench]'"])
+    missing = "ray is not installed: pip install '.[bench]' in the gossamer checkout"
+    show("agents", lines, notes if has_ray else [*notes, missing])
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ class Library(ABC):
 
     name = ""
     module = ""  # what must be installed, and how
-    install = "pip install 'gossamer[bench]'"
+    install = "pip install '.[bench]' in the gossamer checkout"
     command = "gossamer.bench.rivals"
     given = ""  # the argument for the other process
 

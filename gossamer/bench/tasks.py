@@ -265,7 +265,8 @@ async def main() -> None:
         f"a node keeps {StateConfig().finished_tasks_bytes_max / 1e6:,.0f} MB of finished tasks at most",
         *step_notes,
     ]
-    show("tasks", lines, notes if theirs else [*notes, "ray is not installed: pip install 'gossamer[bench]'"])
+    missing = "ray is not installed: pip install '.[bench]' in the gossamer checkout"
+    show("tasks", lines, notes if theirs else [*notes, missing])
 
 
 if __name__ == "__main__":

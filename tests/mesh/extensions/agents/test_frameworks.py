@@ -17,7 +17,7 @@ from mesh.extensions.agents.cli.program import agents_in
 from tests.test_docs import ROOT, blocks
 
 PAGES = {"pydantic-ai": "pydantic_ai", "openai-agents": "agents", "langgraph": "langgraph"}
-INSTALL = "pip install 'gossamer[frameworks]'"
+INSTALL = "pip install '.[frameworks]'"
 REQUESTS = web.AppKey("requests", list)
 
 
