@@ -63,6 +63,7 @@ CORES = (
     *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
     *(f"mesh/extensions/tasks/journal/{each}.py"
       for each in ("timeline", "child_records", "head", "call_records", "rewind", "reducer", "refusals")),
+    *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("retries", "large_values", "operation_names")),
     "mesh/extensions/tasks/journal/inbox.py", "mesh/extensions/tasks/journal/status_parts.py",
     "mesh/extensions/tasks/journal/http_responses.py", "mesh/extensions/tasks/journal/undo_records.py",
     "mesh/extensions/tasks/journal/advice.py", "mesh/extensions/agents/errors.py", "mesh/base/durations.py",
@@ -489,8 +490,18 @@ def test_every_package_says_what_it_is_for() -> None:
 
 
 ALL_SOURCE = tuple(f"{folder}/*" for folder in (*PACKAGES, "gossamer", "bench"))
+LINES_MAX = 800
 ATTRIBUTES_MAX = 35
 STORED_FORMATS = {("mesh/extensions/tasks/journal/head.py", "Head")}  # its fields are the keys of one map on disk
+
+
+def test_no_module_exceeds_the_line_limit() -> None:
+    wrong = [
+        located(path, LINES_MAX + 1, "the module is too long: move one of its jobs to another")
+        for path in sources(*ALL_SOURCE)
+        if path.read_bytes().count(b"\n") > LINES_MAX
+    ]
+    assert not wrong, "\n".join(wrong)
 
 
 def test_no_class_has_more_attributes_than_a_reader_can_follow() -> None:

@@ -17,24 +17,23 @@ from msgspec.structs import replace
 from mesh.extensions.blobs.log import FOREVER_MS
 from mesh.extensions.blobs.wire import COPIES, Epoch, Header, Line, Read, Word
 from mesh.extensions.tasks.journal.entries import (
-    EMPTY_NAME,
     Answered,
     Asked,
     Command,
     Ended,
     JournalEntry,
-    Large,
     OnceStarted,
     Requested,
     Started,
     StepCompleted,
     decode,
     encode,
-    reference,
     stored_of,
     with_stored,
 )
 from mesh.extensions.tasks.journal.head import ENDED, Head
+from mesh.extensions.tasks.journal.large_values import Large, reference
+from mesh.extensions.tasks.journal.operation_names import EMPTY_NAME
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.refusals import refusal_of
 from mesh.extensions.tasks.journal.status import Status

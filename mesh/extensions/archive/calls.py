@@ -12,7 +12,7 @@ from mesh.extensions.agents.call import Answered
 from mesh.extensions.archive.collector import Collector
 from mesh.extensions.archive.interface import valid_time
 from mesh.extensions.archive.items import Item, encode, holders_of
-from mesh.extensions.tasks.journal.entries import INLINE_BYTES_MAX
+from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
 from mesh.messaging.content.spans import ACTIVE
 
 ERROR_CHARS_MAX = 1000

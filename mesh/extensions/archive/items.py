@@ -19,10 +19,10 @@ from mesh.extensions.tasks.journal.entries import (
     StepFailed,
     Submitted,
     decode,
-    shown,
     stored_of,
 )
 from mesh.extensions.tasks.journal.head import Head, decode_head
+from mesh.extensions.tasks.journal.large_values import shown
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 

@@ -20,8 +20,9 @@ from mesh.extensions.records.errors import NoQuorum, NotWritten
 from mesh.extensions.tasks.api.handle import PATIENCE_S, TaskHandle
 from mesh.extensions.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Command, JournalEntry, decode, encode, large_of
+from mesh.extensions.tasks.journal.entries import Command, JournalEntry, decode, encode
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
 from mesh.extensions.tasks.scheduling.reasons import Reasons

@@ -5,6 +5,7 @@ from __future__ import annotations
 from mesh.extensions.tasks.engine import Engine
 from mesh.extensions.tasks.journal import entries
 from mesh.extensions.tasks.journal.interface import TaskJournal, Write
+from mesh.extensions.tasks.journal.large_values import shown
 from sim.tools.taps.timeline import Timeline, brief
 
 ID_CHARS = 6
@@ -34,7 +35,7 @@ def _describe(entry: entries.JournalEntry | None) -> str:
         case entries.OnceStarted():
             return f"once {entry.name!r} begins"
         case entries.StepCompleted():
-            return f"step {entry.name!r} returned {brief(entries.shown(entry.stored))}"
+            return f"step {entry.name!r} returned {brief(shown(entry.stored))}"
         case entries.StepFailed():
             return f"step {entry.name!r} failed: {entry.failure.text}"
         case entries.TryFailed():
@@ -42,9 +43,9 @@ def _describe(entry: entries.JournalEntry | None) -> str:
         case entries.Asked():
             return f"asks {entry.name!r}"
         case entries.Answered():
-            return f"{entry.name!r} answered with {brief(entries.shown(entry.stored))}"
+            return f"{entry.name!r} answered with {brief(shown(entry.stored))}"
         case entries.Signaled():
-            return f"signal {entry.name!r} with {brief(entries.shown(entry.stored))}"
+            return f"signal {entry.name!r} with {brief(shown(entry.stored))}"
         case entries.TimedOut():
             return f"{entry.name!r} timed out"
         case entries.TimerStarted():
@@ -58,6 +59,6 @@ def _describe(entry: entries.JournalEntry | None) -> str:
         case entries.Requested():
             return f"{entry.do} requested"
         case entries.Ended():
-            return f"{entry.state}: {entry.error or brief(entries.shown(entry.stored))}"
+            return f"{entry.state}: {entry.error or brief(shown(entry.stored))}"
         case _:
             return ""

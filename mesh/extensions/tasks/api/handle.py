@@ -29,8 +29,6 @@ from mesh.extensions.tasks.journal.entries import (
     Requested,
     Resolved,
     Signaled,
-    large_of,
-    shown,
     with_stored,
 )
 from mesh.extensions.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnfitValue, UnknownTask
@@ -38,6 +36,7 @@ from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.history import History, Journals
 from mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.large_values import large_of, shown
 from mesh.extensions.tasks.journal.refusals import refusal_of
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 from mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded

@@ -1,11 +1,11 @@
 """An attempt: one call of a task's function. Its operations begin in it, and end with it.
 
 An *operation* is one call of the context, such as a step or a sleep. A *branch* is an asyncio task that makes such a
-call. An operation with a name passes through these methods of ``RunningAttempt``:
+call. An operation with a name passes through these stages:
 
 1. ``admit`` and ``check`` refuse it if the attempt is ending, and ``operation`` opens it.
 2. ``outcome`` finds its outcome in the journal, or waits for a ``safe_point`` and performs it.
-3. ``deliver`` waits until the function may see that outcome, which must be in the same order in every run.
+3. ``outcomes.deliver`` waits until the function may see that outcome, which must be in the same order in every run.
 4. ``recorded`` encloses the last two, and records the cancel if the function cancels the call.
 
 The engine ends an attempt early with ``interrupt``. ``Phase`` lists what the function may do before and after, and
@@ -19,17 +19,17 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, Token, copy_context
-from dataclasses import dataclass
 from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec import Raw
 
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
-from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
+from mesh.extensions.tasks.execution import outcomes
+from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Finally, Phase, StateRecorder
 from mesh.extensions.tasks.execution.call_order import CallOrder
 from mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
 from mesh.extensions.tasks.execution.ownership import Ownership
@@ -38,16 +38,10 @@ from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Int
 from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from mesh.extensions.tasks.execution.time_limits import TimeLimits
 from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.entries import (
-    TIMER,
-    AttemptFailed,
-    Cleared,
-    Ended,
-    JournalEntry,
-    Overdue,
-    large_of,
-)
+from mesh.extensions.tasks.journal.entries import AttemptFailed, Ended, JournalEntry, Overdue
 from mesh.extensions.tasks.journal.errors import TookTooLong
+from mesh.extensions.tasks.journal.large_values import large_of
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.status import Outcome, Status
 from mesh.transport.tasks import OBSERVER, start_later
 
@@ -59,32 +53,11 @@ UNWIND_S = 1.0  # for a function that may run no further step
 ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
-POLL_S = 0.05  # the first pause while another branch may still make a recorded call; it doubles
-POLL_MAX_S = 1.0
-IDLE_POLLS = 5  # after this many in a row without a sign of such a branch, the call counts as skipped
-BRANCH_S = 300.0  # a guess: the longest wait for a branch that is not known to lead to the call
 
 T = TypeVar("T")
 
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
-
-
-@dataclass(frozen=True, slots=True)
-class Finally(Generic[T]):
-    """A context manager that returns ``value``, and calls ``end`` on exit.
-
-    ``contextmanager`` cannot be used: it assigns to an error that passes through, which fails if that error is frozen.
-    """
-
-    value: T
-    end: Callable[[], None]
-
-    def __enter__(self) -> T:
-        return self.value
-
-    def __exit__(self, *_: object) -> None:
-        self.end()
 
 
 class AttemptLeases(Protocol):
@@ -156,7 +129,7 @@ class RunningAttempt:
         self.cleanup: Cleanup = Cleanup(self, None if first is None else first.cleanup)
         self.phase = Phase.RUNNING if self.cleanup.replay.since is None else Phase.REPLAYING
         self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
-        self._must_replay = False  # see ``_replay_soon``
+        self.must_replay = False  # see ``replay_soon``
         self._over: asyncio.Future[None] = self._loop.create_future()
         self._replay_timer: asyncio.TimerHandle | None = None  # limits the wait of a replay for a ``once``
 
@@ -231,8 +204,8 @@ class RunningAttempt:
             await self._over
             # A result must not count if the function may have reached it only because a pause used up its timeout.
             if self._was_held_up(None):
-                self._replay_soon()
-            if self._must_replay:
+                self.replay_soon()
+            if self.must_replay:
                 await self.own.wait(lambda: self.why is not None)
             # ``gather`` raises as soon as one branch does, so the function can end while others still clean up.
             while self.cleanup.is_running:
@@ -353,30 +326,6 @@ class RunningAttempt:
         """Return whether a ``once`` is running that ``step`` has called."""
         return any(operation.is_once and operation.is_below(step) for operation in self.branches)
 
-    async def end_calls(self, step: Operation, error: Exception) -> None:
-        """End the calls that a failed try of ``step`` has left open, so that the next try does not run beside them.
-
-        A ``once`` among them finishes first.
-        """
-
-        def open_calls() -> list[Operation]:
-            return [operation for operation in self.branches if operation.is_below(step)]
-
-        while step.children and open_calls():
-            await self.own.wait(lambda: not self.has_once_below(step))
-            # Another ``once`` may have begun before this branch woke up.
-            if self.has_once_below(step):
-                continue
-            abandoned = open_calls()
-            for operation in abandoned:
-                operation.is_abandoned = True
-            for task in dict.fromkeys(self.branches[operation] for operation in abandoned):
-                task.cancel()
-            await self.own.wait(lambda: not open_calls(), UNWIND_S)
-        # If the cancels that ended the try stayed on record, the next try would wait for them instead of running.
-        for name in self.calls.errors.last_cancels(step, error):
-            await self.write(step, Cleared(name, "cancel"))
-
     # -- interruptions -----------------------------------------------------------------------------------------------
 
     def interrupt(self, why: Interruption, *, is_forced: bool = False) -> None:
@@ -473,7 +422,7 @@ class RunningAttempt:
             return False
         return any(operation.was_paused and operation.order is order for operation in self.branches)
 
-    def _replay_soon(self) -> None:
+    def replay_soon(self) -> None:
         """End the attempt as soon as no ``once`` runs, which would become uncertain.
 
         The function may be on a path that a replay does not take. So its calls and cancels block until then, and are
@@ -481,12 +430,12 @@ class RunningAttempt:
         """
         if not self._has_once():
             self.interrupt("moved")
-        elif not self._must_replay:
-            self._must_replay = True
+        elif not self.must_replay:
+            self.must_replay = True
             if self.why is None:
                 self._replay_timer = self._loop.call_later(ONCE_S, self.interrupt, "moved")
 
-    async def _block_until_end(self, operation: Operation) -> None:
+    async def block_until_end(self, operation: Operation) -> None:
         """Return when the end of the attempt has cancelled ``operation``. Cancels by the function are ignored."""
         while not self.is_ending:
             with self.waiting(operation), suppress(asyncio.CancelledError):
@@ -500,10 +449,10 @@ class RunningAttempt:
         # The replay waits for a running ``once``, so blocking its calls would be a deadlock.
         if step is not None and step.is_in_once:
             return
-        if self._must_replay or (is_named and self._was_held_up(step)):
-            self._replay_soon()
+        if self.must_replay or (is_named and self._was_held_up(step)):
+            self.replay_soon()
             with self.operation("", is_cleanup=False) as operation:
-                await self._block_until_end(operation)
+                await self.block_until_end(operation)
             raise asyncio.CancelledError("the attempt has ended")
 
     # -- the state of the task ---------------------------------------------------------------------------------------
@@ -514,7 +463,7 @@ class RunningAttempt:
             return
         self.cleanup.update()
         may_change = self.activity.waiting or self.state.is_busy or self.state.is_backing_off or self.own.must_stop
-        if self._update_timer is None and (may_change or self._must_replay):
+        if self._update_timer is None and (may_change or self.must_replay):
             # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
             self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
 
@@ -527,7 +476,7 @@ class RunningAttempt:
         self._update_timer = None
         own = self.own
         is_suspended = self.activity.is_suspended
-        must_end = own.must_stop or self._must_replay or (own.is_leaving and is_suspended)
+        must_end = own.must_stop or self.must_replay or (own.is_leaving and is_suspended)
         # A move would make a running ``once`` uncertain. Its end leads here again.
         if self._may_move and must_end and not self._has_once():
             self.interrupt("moved")
@@ -601,10 +550,10 @@ class RunningAttempt:
     async def check(self, operation: Operation) -> None:
         """Raise ``CancelledError`` unless ``operation`` may begin."""
         if self.why is not None:
-            await self._let_cancel_arrive(operation)
+            await self.let_cancel_arrive(operation)
         self._check(operation)
 
-    async def _let_cancel_arrive(self, operation: Operation) -> None:
+    async def let_cancel_arrive(self, operation: Operation) -> None:
         """Give the cancel of an interruption time to reach this branch while it is still in ``operation``.
 
         A refusal or an outcome may lead the branch into a ``finally`` block, which a later cancel would end.
@@ -714,22 +663,22 @@ class RunningAttempt:
             return False
         return self.status.request.do == "pause" or self.own.is_leaving
 
-    def _is_held_by_pause(self, operation: Operation) -> bool:
+    def is_held_by_pause(self, operation: Operation) -> bool:
         return self.status.request.do == "pause" and self._is_held(operation)
 
-    async def _stop_for_differences(self, operation: Operation) -> None:
+    async def stop_for_differences(self, operation: Operation) -> None:
         """End the attempt before any work follows from an outcome that was recorded for another call."""
         if self.why in WITH_CLEANUP:
             self.interrupt("moved")
         elif self.why is None:
-            self._replay_soon()
-            await self._block_until_end(operation)
+            self.replay_soon()
+            await self.block_until_end(operation)
         raise asyncio.CancelledError("the attempt has ended")
 
     async def safe_point(self, operation: Operation) -> None:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
         if self.calls.replay_check.differences and not operation.is_in_once:
-            await self._stop_for_differences(operation)
+            await self.stop_for_differences(operation)
         await self.cleanup.before_work(operation)
         if self.calls.cancel_write is not None and not self.calls.cancel_write.done():
             # This work may follow from that cancel. If a crash lost the entry, a replay would take the other path too.
@@ -790,128 +739,8 @@ class RunningAttempt:
     async def outcome(
         self, operation: Operation, perform: Callable[[], Awaitable[Outcome]], *, is_repeated: bool = False
     ) -> Outcome:
-        """Return the recorded outcome of ``operation``, or else the one that ``perform`` records.
-
-        With ``is_repeated`` it is performed even if it has an outcome.
-        """
-        assert operation.order is not None
-        self.calls.replay_check.compare(operation)
-        if self.calls.replay_check.differences and operation.parent is not None and not operation.is_in_once:
-            # The rest of the enclosing step is new work.
-            await self._stop_for_differences(operation)
-        cancelled = self.status.operations.cancelled.get(operation.name)
-        if cancelled is not None:
-            # An earlier run cancelled this call, so any other outcome would change the path. The wait returns only if
-            # the function does not cancel it again.
-            await self._hold_back(operation, operation.order.wait_for_cancel(cancelled))
-            await self.write(operation, Cleared(operation.name, "cancel"))
-        # After a refused answer the operation still has that ticket, which would block all later outcomes.
-        self.calls.leave_turnstile(operation)
-        is_new = is_repeated or operation.name not in self.status.outcomes
-        if is_new:
-            self.cleanup.consider_detour(operation)
-            await self.safe_point(operation)
-            await self._admit_new_call(operation)
-            if self.leases is not None:
-                await self.leases.guard(operation)
-            self.calls.is_replaying = False
-            self.cleanup.on_new_work(operation)
-            outcome = await perform()
-        else:
-            outcome = self.status.outcomes[operation.name]
-        self.calls.join_turnstile(operation, outcome)
-        if is_new and self._is_held_by_pause(operation):
-            # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
-            operation.was_paused = True
-            await self.wait(operation, lambda: not self._is_held_by_pause(operation))
-        await self.cleanup.before_outcome(operation, outcome)
-        return outcome
-
-    async def _admit_new_call(self, operation: Operation) -> None:
-        """Record the arguments of ``operation`` if it is new. If the task is held, this ends the attempt."""
-        check = self.calls.replay_check
-        if not check.is_new(operation):
-            return
-        try:
-            if check.skipped_by(operation):
-                await self._wait_for_branches(operation)
-        except asyncio.CancelledError:
-            # The wait may have used up a timeout of the function, which must not take its path for that.
-            if self.why is None:
-                operation.was_paused = True
-                check.judge(operation)
-            raise
-        check.judge(operation)
-        await self.safe_point(operation)
-        if check.is_new(operation):
-            check.record(operation)
-
-    async def _wait_for_branches(self, operation: Operation) -> None:
-        """Return when the recorded calls were made, or no longer can be. One branch may be ahead of the others."""
-        check = self.calls.replay_check
-        loop = asyncio.get_running_loop()
-        ends = loop.time() + BRANCH_S
-        pause_s = POLL_S
-        idle_polls = 0
-        operation.awaits_branches = True
-        try:
-            while idle_polls < IDLE_POLLS and not check.differences and (skipped := check.skipped_by(operation)):
-                others = _unblocked(list(self.branches))
-                enclosing = {step for call in skipped for step in call.steps}
-                is_on_the_way = any(other.name in enclosing for other in others)
-                is_active = self.has_own_work or any(
-                    not other.waits or other.is_held_back or other.name in self.status.outcomes for other in others
-                )
-                may_come = is_on_the_way or (is_active and loop.time() < ends)
-                idle_polls = 0 if may_come else idle_polls + 1
-                await self.wait(operation, lambda: False, pause_s)
-                # Without a slot, the other branches could not have advanced.
-                await self.resume(operation)
-                pause_s = min(2 * pause_s, POLL_MAX_S)
-        finally:
-            operation.awaits_branches = False
-
-    async def deliver(self, operation: Operation, outcome: Outcome) -> None:
-        """Return when the function may see ``outcome``.
-
-        It has to follow the same calls (``CallOrder``), timers (``Pace``) and outcomes (``Turnstile``) in every run.
-        """
-        order = operation.order
-        assert order is not None
-        if order.holds(outcome.position):
-            await self._hold_back(operation, order.wait(outcome.position))
-        if order.pace.is_replaying:
-            await self._hold_back(operation, self._let_timers_fire(operation, order))
-        # The slot comes first, since branches that waited for it behind the turnstile could overtake each other.
-        await self.resume(operation)
-        self.state.unpause()
-        branch = None if self.is_plain else asyncio.current_task()
-        is_alone = operation.parent is None and order.has_one_call
-        await self.calls.turnstile_of(operation).enter(self.calls.tickets[operation], branch, is_alone=is_alone)
-        if self.why is not None:
-            await self._let_cancel_arrive(operation)
-        else:
-            self.cleanup.on_delivered(operation)
-        self.calls.position.on_outcome(outcome.position)
-        order.saw(operation)
-        self.calls.errors.saw(operation)
-
-    async def _let_timers_fire(self, operation: Operation, order: CallOrder) -> None:
-        while True:
-            # The function may start or cancel timers after each earlier outcome.
-            await self.calls.turnstile_of(operation).reach_front(self.calls.tickets[operation])
-            if order.next_timer() is None:
-                return
-            order.advance()
-
-    async def _hold_back(self, operation: Operation, wait: Awaitable[None]) -> None:
-        operation.is_held_back = True
-        with self.waiting(operation):
-            await wait
-        # This is no ``finally``: after a cancel, ``_on_own_cancel`` needs to know that the call was held back.
-        operation.is_held_back = False
-
-    # -- cancels by the function -------------------------------------------------------------------------------------
+        """See ``outcomes.replay_or_perform``. A dry run overrides this, and performs nothing."""
+        return await outcomes.replay_or_perform(self, operation, perform, is_repeated=is_repeated)
 
     async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
@@ -921,70 +750,6 @@ class RunningAttempt:
             branch = asyncio.current_task()
             was_cancelled = branch is not None and branch.cancelling() > 0
             # A cancel by the engine is no outcome: the next run would wait for the function to repeat it.
-            if was_cancelled and not self._is_cancelled_by_engine(operation):
-                await self._on_own_cancel(operation, error)
+            if was_cancelled and not outcomes.is_cancelled_by_engine(self, operation):
+                await outcomes.on_own_cancel(self, operation, error)
             raise
-
-    def _is_cancelled_by_engine(self, operation: Operation) -> bool:
-        if self.phase in (Phase.SKIPPING_CLEANUP, Phase.CLOSED):
-            return True
-        if self.why in WITH_CLEANUP:
-            return not operation.is_cleanup
-        return self.why is not None
-
-    async def _on_own_cancel(self, operation: Operation, error: asyncio.CancelledError) -> None:
-        """Record that the function has cancelled ``operation``, unless a delay by the engine may have caused that."""
-        order = operation.order
-        assert order is not None
-        has_held_outcome = operation.is_held_back and operation in self.calls.tickets
-        self.calls.leave_turnstile(operation)
-        if has_held_outcome and operation.is_abandoned:
-            # A recorded cancel would override the outcome, which the next try of the step has to get.
-            return
-        is_off_path = self._must_replay or bool(self.calls.replay_check.differences)
-        was_held_up = (operation.was_paused or is_off_path) and not operation.is_in_once
-        # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
-        needs_replay = self.why is None and (has_held_outcome or was_held_up)
-        if not needs_replay:
-            await self._record_cancel(operation, order, error)
-            return
-        if has_held_outcome and self.status.owner.releases:
-            # The first time, an error that does not recur may be the cause. But the task was released already without
-            # progress, and with the same order it could be replayed for ever.
-            order.give_up()
-        if operation.is_in_once:
-            # The ``once`` cannot end while this call blocks, so waiting for it would be a deadlock.
-            self.interrupt("moved")
-        else:
-            self._replay_soon()
-            await self._block_until_end(operation)
-
-    async def _record_cancel(self, operation: Operation, order: CallOrder, error: asyncio.CancelledError) -> None:
-        branch = asyncio.current_task()
-        if self.why is not None and operation.parent is None and not operation.name.startswith(TIMER):
-            self.end.cut_short = operation.name
-        self.calls.errors.add(operation, error, "cancel")
-        if operation.name not in self.status.operations.cancelled:
-            # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
-            self.calls.cancel_write = self.own.write(order.cancel(operation, self.own.wall_ms()))
-            # The entry may put a signal back, for which another branch waits.
-            self.calls.cancel_write.add_done_callback(lambda _: self.own.notify())
-            self.calls.errors.unused_cancels.add(operation.name)
-        self.cleanup.on_progress()
-        try:
-            await self.resume(operation)
-        finally:
-            # The outcomes that waited for this cancel must not overtake the function's reaction to it.
-            self.calls.turnstile_of(operation).react(branch)
-            order.pass_cancel(operation.name)
-
-
-def _unblocked(operations: list[Operation]) -> list[Operation]:
-    """Return the operations that do not wait for other branches, nor enclose one that does."""
-    blocked = set()
-    for operation in operations:
-        step = operation if operation.awaits_branches else None
-        while step is not None:
-            blocked.add(step)
-            step = step.parent
-    return [operation for operation in operations if operation not in blocked]

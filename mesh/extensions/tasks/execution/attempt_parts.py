@@ -6,7 +6,10 @@ None of these parts waits, or interrupts the function. ``attempt`` does both.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
 from enum import Enum, auto
+from typing import Generic, TypeVar
 
 from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.tasks.execution.call_order import CallOrder, Ticket, Turnstile
@@ -18,13 +21,11 @@ from mesh.extensions.tasks.execution.position import ReplayPosition
 from mesh.extensions.tasks.execution.replay import Errors, Operation
 from mesh.extensions.tasks.execution.replay_check import ReplayCheck
 from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.journal.entries import (
-    BackingOff,
-    Busy,
-    StateChanged,
-)
+from mesh.extensions.tasks.journal.entries import BackingOff, Busy, StateChanged
 from mesh.extensions.tasks.journal.errors import TookTooLong
 from mesh.extensions.tasks.journal.status import Outcome, Status
+
+T = TypeVar("T")
 
 
 class Phase(Enum):
@@ -160,3 +161,20 @@ class AttemptEnd:
         if overdue is not None:
             self.too_long = TookTooLong(overdue.error)
             self.running_step = overdue.step
+
+
+@dataclass(frozen=True, slots=True)
+class Finally(Generic[T]):
+    """A context manager that returns ``value``, and calls ``end`` on exit.
+
+    ``contextmanager`` cannot be used: it assigns to an error that passes through, which fails if that error is frozen.
+    """
+
+    value: T
+    end: Callable[[], None]
+
+    def __enter__(self) -> T:
+        return self.value
+
+    def __exit__(self, *_: object) -> None:
+        self.end()

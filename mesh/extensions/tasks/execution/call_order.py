@@ -25,8 +25,9 @@ from typing import Any, NamedTuple, Protocol
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
 from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
-from mesh.extensions.tasks.journal.entries import CANCEL, Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
+from mesh.extensions.tasks.journal.entries import Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
 from mesh.extensions.tasks.journal.interface import TaskJournal
+from mesh.extensions.tasks.journal.operation_names import CANCEL
 
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
-from mesh.extensions.tasks.journal.entries import TIMER
 from mesh.extensions.tasks.journal.errors import NO_RETRY
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.status import Status
 
 Renewal: TypeAlias = Literal["retry", "replace", "keep"]

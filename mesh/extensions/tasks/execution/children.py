@@ -35,13 +35,13 @@ from mesh.extensions.tasks.api.handle import TaskAccess, TaskHandle, cancel_for_
 from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
 from mesh.extensions.tasks.execution.operations import filled_in, outcome_of, require_kind
+from mesh.extensions.tasks.execution.outcomes import deliver
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.child_records import Child, name_in_parent
 from mesh.extensions.tasks.journal.entries import (
     NOTHING,
-    TIMER,
     Asked,
     Awaited,
     ChildAnswered,
@@ -65,6 +65,7 @@ from mesh.extensions.tasks.journal.errors import (
     UnknownTask,
 )
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.status import Outcome, Status
 from mesh.extensions.tasks.journal.submission import Submission
 from mesh.transport.backoff import Backoff
@@ -163,7 +164,7 @@ class Children:
                 found = await _until_reachable(lambda: self._settled_status(child.started.id), self._rng)
             if found is not None and (not found.is_over or found.state == "completed"):
                 await self._adopt(attempt, operation, name)
-        await attempt.deliver(operation, outcome)
+        await deliver(attempt, operation, outcome)
 
     async def _create(
         self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission, detached: bool
@@ -462,7 +463,7 @@ class Children:
                 cause = unfit.__cause__ or unfit
                 attempt.end.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
                 await attempt.stop_here("moved")
-        await attempt.deliver(operation, outcome)
+        await deliver(attempt, operation, outcome)
         if end.state == "completed":
             return value
         error = _error_of(self._status.child_records[name], end)

@@ -18,7 +18,7 @@ from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Interruption, Operation
 from mesh.extensions.tasks.execution.scheduler import Scheduler
 from mesh.extensions.tasks.execution.time_limits import TimeLimits
-from mesh.extensions.tasks.journal.entries import shown_names
+from mesh.extensions.tasks.journal.operation_names import shown_names
 from mesh.extensions.tasks.journal.status import Outcome, Status
 
 CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt

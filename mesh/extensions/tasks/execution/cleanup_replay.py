@@ -15,9 +15,7 @@ from collections.abc import Iterable
 
 from mesh.extensions.tasks.execution.position import ReplayPosition
 from mesh.extensions.tasks.execution.replay import Interruption, Operation
-from mesh.extensions.tasks.journal.entries import (
-    TIMER,
-)
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.status import Status
 
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,

@@ -26,25 +26,18 @@ from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.forgotten import Answer
 from mesh.extensions.tasks.execution.name_reuse import digest_of
 from mesh.extensions.tasks.execution.names import SleepSite, site_of
-from mesh.extensions.tasks.execution.operations import Step
 from mesh.extensions.tasks.execution.progress import ProgressReports
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.signals import Receive
+from mesh.extensions.tasks.execution.step import Step
 from mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
 from mesh.extensions.tasks.execution.undo import record_undo
 from mesh.extensions.tasks.journal import submission, values
-from mesh.extensions.tasks.journal.entries import (
-    EMPTY_NAME,
-    INLINE_BYTES_MAX,
-    PRIORITIES,
-    TIMER,
-    CallDigested,
-    Patched,
-    Priority,
-    StepTry,
-)
+from mesh.extensions.tasks.journal.entries import PRIORITIES, CallDigested, Patched, Priority, StepTry
 from mesh.extensions.tasks.journal.errors import TooFewCopies, UnfitValue
 from mesh.extensions.tasks.journal.interface import BACKLOG_BYTES_MAX
+from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
+from mesh.extensions.tasks.journal.operation_names import EMPTY_NAME, TIMER
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import Submission, encoded
 from mesh.messaging.content.part import is_parts

@@ -26,15 +26,17 @@ from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.operations import outcome_of, require_kind
+from mesh.extensions.tasks.execution.outcomes import deliver
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.replay_check import title_of
 from mesh.extensions.tasks.execution.run import SECOND_REPLAY_S
 from mesh.extensions.tasks.journal import failures, values
-from mesh.extensions.tasks.journal.entries import TIMER, CallDiffered, Cleared
+from mesh.extensions.tasks.journal.entries import CallDiffered, Cleared
 from mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
 from mesh.extensions.tasks.journal.interface import TaskJournal, Write
 from mesh.extensions.tasks.journal.lease_records import LockCall
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
 from mesh.extensions.tasks.journal.submission import Submission
@@ -289,7 +291,7 @@ class DryChildren(Children):
     ) -> None:
         await require_kind(attempt, operation.name, "child")
         outcome = await attempt.outcome(operation, lambda: outcome_of(attempt, operation))
-        await attempt.deliver(operation, outcome)
+        await deliver(attempt, operation, outcome)
 
     async def give_up(self, name: str) -> None: ...
 

@@ -6,8 +6,8 @@ from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.cleanup import CLEANUP_S
 from mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
 from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.entries import NAMES_SHOWN, shown_names
 from mesh.extensions.tasks.journal.errors import Uncertain
+from mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
 from mesh.extensions.tasks.scheduling.decisions import SKIPPED
 
 

@@ -36,16 +36,9 @@ from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.scheduler import Scope
 from mesh.extensions.tasks.journal import failures, rewind
-from mesh.extensions.tasks.journal.entries import (
-    TIMER,
-    AttemptFailed,
-    Ended,
-    Leased,
-    LeaseEnded,
-    LockMissed,
-    WriteResult,
-)
+from mesh.extensions.tasks.journal.entries import AttemptFailed, Ended, Leased, LeaseEnded, LockMissed, WriteResult
 from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord, LockCall
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.transport.tasks import OBSERVER, start_later
 
 if TYPE_CHECKING:

@@ -12,14 +12,9 @@ from types import CodeType, FrameType
 from typing import NamedTuple
 
 from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal.entries import (
-    NAMED,
-    SIGNAL,
-    TIMER,
-    Sampled,
-    TimerStarted,
-)
+from mesh.extensions.tasks.journal.entries import Sampled, TimerStarted
 from mesh.extensions.tasks.journal.errors import NameInUse
+from mesh.extensions.tasks.journal.operation_names import NAMED, SIGNAL, TIMER
 from mesh.extensions.tasks.journal.status import Status
 
 NAME_BYTES_MAX = 32 << 10  # a question is its own name

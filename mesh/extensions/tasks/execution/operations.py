@@ -1,40 +1,27 @@
-"""The operations of a task's function: what each one records, and what it returns on replay."""
+"""Questions, sleeps, samples and checkpoints of a task: what each one records, and what it returns on replay."""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import weakref
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import lru_cache, partial
+from collections.abc import Awaitable, Callable
+from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
 
-from crdt.typed.hints import Unresolved
-from mesh.base.loggers import escaping_logger
-from mesh.core.function_threads import call_as_simulated_process
-from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
-from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
-from mesh.extensions.tasks.execution.forgotten import is_unstarted
-from mesh.extensions.tasks.execution.replay import Operation, bounded_names
-from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.execution.step_options import Policy
-from mesh.extensions.tasks.execution.step_process import StepProcess, pack
-from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
-from mesh.extensions.tasks.journal import failures, values
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
+from mesh.extensions.tasks.execution.outcomes import deliver
+from mesh.extensions.tasks.execution.replay import Operation
+from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import (
-    TIMER,
     Answered,
     AnswerSeen,
     Asked,
     Checkpoint,
     Cleared,
     Filled,
-    OnceStarted,
     Reading,
     Receiving,
     Sampled,
@@ -43,475 +30,20 @@ from mesh.extensions.tasks.journal.entries import (
     TimedOut,
     TimerFired,
     TimerStarted,
-    TryFailed,
 )
-from mesh.extensions.tasks.journal.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
-from mesh.extensions.tasks.journal.spans import step_span
+from mesh.extensions.tasks.journal.errors import UnfitValue
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.status import Outcome
 from mesh.extensions.tasks.journal.submission import encoded
 from mesh.messaging.content.part import is_parts
-from mesh.messaging.content.spans import Span
-from mesh.transport.tasks import OBSERVER, start_later
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
-SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a larger schema is left out
 REFUSAL_CHARS_MAX = 1000  # of the reason why an answer or a given result was refused
 CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
-# The methods in these modules return the type of ``returns=``.
-CALL_MODULES = ("mesh.shared_methods", "mesh.node", "mesh.extensions.namespaces.namespace")
-CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}
 
 Wait = TypeVar("Wait", Asked, Receiving)
-
-log = escaping_logger("gossamer.tasks")
-
-
-@lru_cache(256)
-def _warn_unresolved(function: str) -> None:
-    log.warning(
-        "the return annotation of %s is not defined at run time, so its result comes back as plain values; import "
-        "the type at module level",
-        function,
-    )
-
-
-@lru_cache(256)
-def _warn_of_annotation(function: str, complaint: str) -> None:
-    log.warning("the result of %s is recorded, although its return annotation is wrong: %s", function, complaint)
-
-
-class Step:
-    """One call of ``step`` or ``once``."""
-
-    def __init__(
-        self,
-        attempt: RunningAttempt,
-        operation: Operation,
-        function: Callable[..., Any],
-        arguments: Sequence[Any],
-        named: Mapping[str, Any],
-        policy: Policy,
-    ) -> None:
-        self._attempt = attempt
-        self._operation = operation
-        self._name = operation.name
-        self._policy = policy
-        self._arguments = arguments
-        self._named = named
-        self._wanted = values.result_type(function)
-        if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
-            self._wanted = named["returns"]
-        if self._wanted is Unresolved:
-            _warn_unresolved(getattr(function, "__qualname__", "a step"))
-        self._function = function
-        self._reading: Reading = "strict"
-        self._raw: bytes | None = None  # what the function returned in this call
-        self._error: Exception | None = None  # or raised
-        self._span: Span | None = None  # of its last try
-        self._note = ""  # for ``Uncertain``
-        self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
-        self._began_ms = 0  # of its last try
-        self._duration_ms = 0
-
-    async def result(self, *, is_once: bool) -> Any:
-        """Run the step or replay it, and return its result or raise its error."""
-        attempt = self._attempt
-        operation = self._operation
-        await require_kind(attempt, self._name, "step")
-        # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
-        is_once = is_once or self._name in attempt.status.onces.begun
-        operation.passable_as = None if is_once else "step"
-        operation.result_type = self._wanted
-        outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
-        entry = outcome.entry
-        if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
-            attempt.calls.names.replayed(operation, entry.inner, attempt.status)
-        if isinstance(entry, StepCompleted):
-            try:
-                value = await self._read(entry)
-            except values.ValueUnfit as wrong:
-                if self._name in attempt.status.onces.resolved:
-                    # A person gave this result. The ``once`` becomes uncertain again, so that they can give another.
-                    self._note = f"The result that was given for it was refused: {wrong}"[:REFUSAL_CHARS_MAX]
-                    await attempt.write(operation, Cleared(self._name, "answer", self._note))
-                    return await self.result(is_once=True)
-                # An error would send the function down another path than before. So the task waits for other code.
-                attempt.end.unfit = (
-                    f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
-                )
-                await attempt.stop_here("moved")
-            await attempt.deliver(operation, outcome)
-            return value
-        error = self._error_of(outcome)
-        try:
-            await attempt.deliver(operation, outcome)
-        finally:
-            # A retry has to find this failure also if the branch is cancelled before it sees it.
-            attempt.calls.errors.add(operation, error, "step")
-        raise error
-
-    async def _read(self, entry: StepCompleted) -> Any:
-        """Decode the result, also in the first run, so that each run gets the same value. Raises ``ValueUnfit``."""
-        attempt = self._attempt
-        is_resolved = self._name in attempt.status.onces.resolved
-        reading = entry.reading
-        if not entry.at_ms and not is_resolved:
-            # Only entries of format 2 have no time, and their results may not fit the annotation.
-            reading = "unchecked"
-        # A field with a default factory may be missing: a person has left it out, or a deploy has added it.
-        if is_resolved or (self._raw is None and reading != "outcomes" and values.has_factories(self._wanted)):
-            return await _read_value(attempt, self._operation, entry.stored, self._wanted, reading)
-        raw = self._raw
-        if raw is None:
-            raw = await attempt.load(self._operation, entry.stored)
-        return values.decode_result(raw, self._wanted, reading)
-
-    def _error_of(self, outcome: Outcome) -> BaseException:
-        if self._error:
-            return self._error
-        if isinstance(outcome.entry, StepFailed):
-            return failures.rebuild(outcome.entry.failure)
-        return TimeoutError()
-
-    async def _run(self) -> Outcome:
-        """Try the function until it returns or has no try left, and record the outcome."""
-        attempt = self._attempt
-        operation = self._operation
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
-        if last_try is not None:
-            now_ms = await attempt.own.clock.now_ms(first_ms, attempt.status.id)
-            began = loop.time() - max(0, now_ms - first_ms) / 1000
-            # An earlier attempt was interrupted, perhaps in its pause. The clock of its node may have been ahead, so
-            # the rest is at most the whole pause.
-            pause_ends_ms = last_try.at_ms + last_try.duration_ms + last_try.pause_ms
-            left_ms = min(last_try.pause_ms, pause_ends_ms - now_ms)
-            await self._pause(left_ms / 1000)
-        while True:
-            # The thread of an earlier try or attempt cannot be stopped, and a step must not run beside itself.
-            if self._name in attempt.own.threads:
-                await attempt.own.wait(lambda: self._name not in attempt.own.threads)
-            if attempt.journal.is_exclusive:
-                # Another node may have taken over unnoticed. An empty write proves that the majority follows this one.
-                await attempt.write(operation, None)
-                await attempt.safe_point(operation)
-            await self._try()
-            attempt.cleanup.on_try_ended()
-            error = self._error
-            if error is None:
-                return await self._record()
-            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began)
-            if pause_s is None:
-                return await self._record()
-            failed += 1
-            await self._record_failed_try(error, pause_s)
-            await attempt.end_calls(operation, error)
-            attempt.calls.replay_check.expect_again(operation.names)
-            attempt.calls.names.release(operation)
-            await self._pause(pause_s)
-
-    async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
-        """Record a try, so that a restart resets neither the count of tries nor the pause."""
-        self._log(error, f", and is tried again in {pause_s:g} s")
-        # Another node may continue from these times, so a wrong clock here must not enter them.
-        own = self._attempt.own
-        offset_ms = await own.clock.now_ms() - own.wall_ms()
-        entry = TryFailed(
-            name=self._name,
-            error=failures.describe(error).text,
-            traceback=traceback_of(error),
-            at_ms=self._began_ms + offset_ms,
-            duration_ms=self._duration_ms,
-            pause_ms=round(pause_s * 1000),
-        )
-        await self._attempt.written(self._operation, own.write(entry))
-
-    async def _pause(self, seconds: float) -> None:
-        await self._attempt.back_off(self._operation, lambda: False, seconds)
-        await self._attempt.safe_point(self._operation)
-
-    def _log(self, error: Exception, suffix: str) -> None:
-        task_id = self._attempt.status.id
-        text = failures.describe(error).text
-        trace = traceback_of(error).rstrip()
-        extra = log_fields(error, text, trace, self._span)
-        log.warning(
-            "the step %.200r of the task %s raised %.300r%s\n%s", self._name, task_id, text, suffix, trace, extra=extra
-        )
-
-    async def _run_once(self) -> Outcome:
-        """Call the function unless it may have run before, and record the outcome."""
-        attempt = self._attempt
-        operation = self._operation
-        await attempt.wait_for_key(operation)
-        # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
-        # so new ones could put it off for ever.
-        await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
-        if self._name in attempt.status.onces.begun:
-            # A majority may hold a result that this node has not seen. Only without one is the step uncertain.
-            await attempt.write(operation, None, decision=True)
-            if self._name in attempt.status.outcomes:
-                return attempt.status.outcomes[self._name]
-            self._error = Uncertain(self._name, self._note)
-            return await self._record()
-        await attempt.safe_point(operation)
-        try:
-            await self._commit_start()
-        except asyncio.CancelledError:
-            # The function was not called. If the start stayed on record, the next run would be uncertain for nothing.
-            attempt.journal.write(Cleared(self._name, "start"))
-            raise
-        operation.is_once = True
-        operation.has_run_once = True
-        attempt.end.unsure.add(self._name)
-        try:
-            await self._try()
-        except asyncio.CancelledError:
-            text = "the `once` %.200r of the task %s was interrupted, and may have had its effect"
-            log.warning(text, self._name, attempt.status.id)
-            raise
-        return await self._record()
-
-    async def _commit_start(self) -> None:
-        """Return when a majority holds the start, no later owner can miss it, and no cancel came before it."""
-        attempt = self._attempt
-        operation = self._operation
-        loop = asyncio.get_running_loop()
-        entry: OnceStarted | None = OnceStarted(self._name, attempt.own.wall_ms())
-        for recent_s in CONFIRM_AFTER_S:
-            began = loop.time()
-            await attempt.write(operation, entry, decision=True)
-            await attempt.resume(operation)
-            if loop.time() - began < recent_s:
-                break
-            # During a freeze or a wait for a slot, another owner may have found the step uncertain and acted on that.
-            # An empty write detects it. The rounds are limited, so that a slow link cannot prevent the step.
-            entry = None
-        if attempt.status.request.do == "cancel" and not operation.is_cleanup:
-            attempt.update()
-            await attempt.cleanup.stop_for_cancel(operation)
-        await attempt.check(operation)
-
-    async def _try(self) -> None:
-        """Call the function once, and set ``_raw`` or ``_error``. Raises ``CancelledError`` if it has no outcome."""
-        attempt = self._attempt
-        operation = self._operation
-        task = asyncio.current_task()
-        assert task is not None
-        loop = task.get_loop()
-        cancels_before = task.cancelling()
-        self._error = None
-        self._began_ms = attempt.own.wall_ms()
-        operation.try_began = loop.time()
-        operation.try_position = attempt.status.count
-        operation.inner_order = None
-        operation.is_cut_short = False
-        operation.is_trying = True
-        step_token = STEP.set(operation)
-        try_token = CURRENT_TRY.set(self._new_try())
-        scope = Scope(attempt.scheduler, self._name)
-        operation.scope = scope
-        scope_token = OBSERVER.set(scope)
-        try:
-            with step_span(self._name, is_once=operation.is_once) as self._span:
-                value = await self._call()
-            if operation.to_await:
-                await self._check_awaited()
-            self._encode(value)
-        except Exception as error:  # noqa: BLE001 - it is the step's outcome
-            self._error = error
-            attempt.clear_timeout(operation.inner_order, error)
-            if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
-                self._stale_cancels = task.cancelling()
-        except asyncio.CancelledError as cancel:
-            # This flag refuses all further calls of the step. After an interruption its clean-up may still make some.
-            operation.is_cut_short = attempt.why is None
-            was_cancelled = task.cancelling() > self._stale_cancels
-            if was_cancelled or self._attempt.is_ending or operation.is_in_ended_try:
-                raise
-            # The cancel came from inside the function. Without an outcome, a replay could take another path.
-            self._error = self._error_for_inner_cancel(cancel)
-        finally:
-            scope.close()
-            operation.is_trying = False
-            # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
-            with suppress(ValueError):
-                STEP.reset(step_token)
-                CURRENT_TRY.reset(try_token)
-                OBSERVER.reset(scope_token)
-        self._duration_ms = round((loop.time() - operation.try_began) * 1000)
-        if task.cancelling() > cancels_before and self._attempt.is_ending:
-            # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
-            raise asyncio.CancelledError("the attempt has ended, so the step's outcome is discarded")
-
-    def _new_try(self) -> CurrentTry:
-        operation = self._operation
-        return CurrentTry(
-            began=operation.try_began,
-            timeout_s=self._policy.timeout_s or inf,
-            is_retry=self._name in self._attempt.status.operations.failed_tries,
-            # The timeout of an enclosing step waits for a ``once``.
-            enclosing=None if operation.is_once else CURRENT_TRY.get(),
-            on_provider_wait=partial(_on_provider_wait, weakref.ref(self._attempt), self._name),
-        )
-
-    def _encode(self, value: Any) -> None:
-        """Encode what the function has returned. Raises ``UnfitValue``."""
-        # Behind a `partial` or a callable object, programs expect plain values if the result misses its annotation.
-        is_partial = isinstance(self._function, partial)  # Python 3.14 counts it as a routine
-        is_hint = not is_partial and (inspect.isroutine(self._function) or inspect.isclass(self._function))
-        is_once = self._operation.is_once
-        encode = partial(values.encode_result, wanted=self._wanted, is_hint=is_hint, has_had_effect=is_once)
-        try:
-            result = values.encode_outcomes(value, encode) if values.is_outcomes(value) else encode(value)
-        except values.ValueUnfit as wrong:
-            raise UnfitValue(f"the result of the step {self._name!r}", str(wrong)) from None
-        self._raw = result.raw
-        self._reading = result.reading
-        if result.complaint:
-            _warn_of_annotation(getattr(self._function, "__qualname__", "a step"), result.complaint)
-
-    def _error_for_inner_cancel(self, cancel: asyncio.CancelledError) -> Exception:
-        text = "raised CancelledError, although it was not cancelled: something that it awaited was"
-        is_once = self._operation.is_once
-        error = Uncertain(self._name, f"It {text}") if is_once else RuntimeError(f"the step {self._name!r} {text}")
-        error.__cause__ = cancel
-        return error
-
-    async def _call(self) -> Any:
-        """Call the function, here or in a process."""
-        function, arguments, named = self._function, self._arguments, self._named
-        if not self._policy.has_process:
-            return await self._within_timeout(self._attempt.call(self._name, function, arguments, named))
-        call = partial(function, *arguments, **named)
-        if self._attempt.own.is_simulated:
-            # Arguments that no real process could get must not pass a test.
-            pack(self._name, (arguments, named))
-            return await self._within_timeout(call_as_simulated_process(call))
-        process = StepProcess(self._name, call, is_once=self._operation.is_once)
-        try:
-            await process.start()
-            return await self._within_timeout(process.result())
-        finally:
-            await process.close()
-
-    async def _within_timeout(self, work: Awaitable[Any]) -> Any:
-        """Return the result of ``work``. Raise ``TookTooLong`` at the step's timeout, or ``Uncertain`` for a ``once``.
-
-        That holds also if the function catches the cancel, since what it then returns may be incomplete.
-        """
-        seconds = self._policy.timeout_s
-        if seconds is None:
-            return await work
-        cause: BaseException | None = None
-        try:
-            # A fixed deadline would cut a ``once`` inside the step short, so ``_expire`` sets it.
-            async with asyncio.timeout(None) as limit:
-                expiry = start_later(self._expire(limit, asyncio.get_running_loop().time() + seconds), "step timeout")
-                try:
-                    value = await work
-                finally:
-                    expiry.cancel()
-            if not limit.expired():
-                return value
-        except Exception as error:
-            if not limit.expired():
-                raise
-            cause = error.__cause__ if isinstance(error, TimeoutError) else error
-        self._operation.is_cut_short = True
-        if self._operation.is_once:
-            raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from cause
-        raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from cause
-
-    async def _expire(self, limit: asyncio.Timeout, at: float) -> None:
-        """End the try at the loop time ``at``. Each ``once`` that runs in it then finishes first, and none begins."""
-        attempt = self._attempt
-        operation = self._operation
-        loop = asyncio.get_running_loop()
-        await asyncio.sleep(at - loop.time())
-        this_try = CURRENT_TRY.get()
-        if this_try is not None and this_try.renewed is not None:
-            await asyncio.sleep(this_try.renewed + this_try.timeout_s - loop.time())
-        operation.is_overdue = True
-        try:
-            while attempt.has_once_below(operation):
-                await attempt.own.wait(lambda: not attempt.has_once_below(operation))
-            limit.reschedule(loop.time())
-        finally:
-            operation.is_overdue = False
-            attempt.own.notify()
-
-    async def _check_awaited(self) -> None:
-        """Raise ``NotAwaited`` if the thread of a plain step has made calls of the context that never began."""
-        # The thread may have handed them to the loop, where they need a turn to begin.
-        await asyncio.sleep(0)
-        forgotten = [call for call in self._operation.to_await if is_unstarted(call)]
-        self._operation.to_await = []
-        for call in forgotten:
-            call.close()
-        if forgotten:
-            raise NotAwaited(f"the plain step {self._name!r} has called the context of an async task")
-
-    async def _record(self) -> Outcome:
-        """Write the result or the error of the last try as the outcome of the step."""
-        attempt = self._attempt
-        operation = self._operation
-        # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
-        operation.is_once = False
-        attempt.end.unsure.discard(self._name)
-        inner = bounded_names(operation.names)
-        if operation.parent is not None:
-            # The timeout or the next try of an enclosing step may be waiting for this ``once``.
-            attempt.own.notify()
-        if self._raw is not None:
-            entry = StepCompleted(self._name, Raw(self._raw), inner, self._began_ms, self._duration_ms, self._reading)
-            if self._name in attempt.status.onces.begun:
-                attempt.own.keep_once_result(entry)
-            try:
-                await attempt.write(operation, entry)
-            except UnfitValue as error:
-                self._error = UnfitValue(f"the result of the step {self._name!r}", error.rule)
-                self._raw = None
-        if self._error is not None:
-            await self._record_failure(self._error, inner)
-        return await outcome_of(attempt, operation)
-
-    async def _record_failure(self, error: Exception, inner: tuple[str, ...]) -> None:
-        attempt = self._attempt
-        operation = self._operation
-        # Another branch may end the task during the write. A retry then has to clear this failure too.
-        attempt.calls.errors.unseen[self._name] = None
-        self._log(error, "")
-        entry = StepFailed(
-            name=self._name,
-            failure=failures.describe(error),
-            causes=attempt.calls.errors.causes(error, operation.names) if operation.names else (),
-            inner=inner,
-            at_ms=self._began_ms,
-            duration_ms=self._duration_ms,
-            traceback=traceback_of(error),
-            returns=self._schema(),
-        )
-        await attempt.write(operation, entry)
-
-    def _schema(self) -> dict[str, Any] | None:
-        """Return the schema of the result of a ``once``. The command that resolves it reads its argument by that."""
-        if self._name in self._attempt.status.onces.begun and self._wanted not in (Any, Unresolved):
-            with suppress(values.ValueUnfit):
-                schema = values.answer_schema(self._wanted)
-                return schema if len(values.encode(schema)) <= SCHEMA_BYTES_MAX else None
-        return None
-
-
-def _on_provider_wait(reference: weakref.ref[RunningAttempt], step: str, seconds: float) -> None:
-    # Asyncio tasks that the step starts inherit its try. They must not keep the attempt in memory.
-    attempt = reference()
-    if attempt is not None and attempt.why is None:
-        computing = (call.name for call in attempt.branches if not call.waits and not call.children)
-        attempt.limits.excuse(step, seconds, computing)
 
 
 async def require_kind(attempt: RunningAttempt, name: str, kind: str) -> None:
@@ -545,7 +77,7 @@ async def outcome_of(attempt: RunningAttempt, operation: Operation) -> Outcome:
     return outcome
 
 
-async def _read_value(attempt: RunningAttempt, operation: Operation, stored: Raw, wanted: Any, reading: Reading) -> Any:
+async def read_value(attempt: RunningAttempt, operation: Operation, stored: Raw, wanted: Any, reading: Reading) -> Any:
     """Decode an answer or a recorded result, with the same defaults in each run. Raises ``ValueUnfit``."""
     build = partial(values.decode_result, wanted=wanted, reading=reading)
     return await filled_in(attempt, operation, operation.name, stored, build)
@@ -558,7 +90,7 @@ async def _read_answer(
     # Only answers of format 2 lack `is_parts`, and no more than their outermost type was checked.
     reading: Reading = "unchecked" if answer.is_parts is None else "strict"
     try:
-        return await _read_value(attempt, operation, answer.stored, Any if returns is None else returns, reading)
+        return await read_value(attempt, operation, answer.stored, Any if returns is None else returns, reading)
     except values.ValueUnfit:
         asked = attempt.status.question_records.own.get(answer.name)
         # A schema of format 2 has another form, so it cannot show that a deploy has changed the type.
@@ -600,7 +132,7 @@ async def ask(
     while True:
         outcome = await attempt.outcome(operation, perform)
         if not isinstance(outcome.entry, Answered):
-            await attempt.deliver(operation, outcome)
+            await deliver(attempt, operation, outcome)
             error = TimeoutError(f"no answer to {name!r} in time")
             attempt.calls.errors.add(operation, error, "question")
             raise error
@@ -616,7 +148,7 @@ async def ask(
             reason = f"the answer was refused: {wrong}"[:REFUSAL_CHARS_MAX]
             await attempt.write(operation, Cleared(name, "answer", reason))
         else:
-            await attempt.deliver(operation, outcome)
+            await deliver(attempt, operation, outcome)
             return value
 
 
@@ -708,7 +240,7 @@ async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, p
         # An entry that was only queued is not in the status yet, and will follow all that are.
         return attempt.status.outcomes.get(operation.name) or Outcome(attempt.status.count + 1, TimerFired(name))
 
-    await attempt.deliver(operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
+    await deliver(attempt, operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
 
 
 async def sample(
@@ -722,7 +254,7 @@ async def sample(
         return await outcome_of(attempt, operation)
 
     outcome = await attempt.outcome(operation, perform)
-    await attempt.deliver(operation, outcome)
+    await deliver(attempt, operation, outcome)
     assert isinstance(outcome.entry, Sampled)
     return outcome.entry.value
 
@@ -735,7 +267,7 @@ async def command(attempt: RunningAttempt, operation: Operation, give: Callable[
         await attempt.write(operation, TimerFired(operation.name.removeprefix(TIMER)))
         return await outcome_of(attempt, operation)
 
-    await attempt.deliver(operation, await attempt.outcome(operation, perform))
+    await deliver(attempt, operation, await attempt.outcome(operation, perform))
 
 
 async def _resume_wait(

@@ -11,9 +11,10 @@ from msgspec import Raw
 from mesh.extensions.records.clock import SharedClock
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
 from mesh.extensions.tasks.execution.progress import ProgressReports
-from mesh.extensions.tasks.journal.entries import JournalEntry, Queued, StepCompleted, large_of
+from mesh.extensions.tasks.journal.entries import JournalEntry, Queued, StepCompleted
 from mesh.extensions.tasks.journal.errors import Fatal
 from mesh.extensions.tasks.journal.interface import TaskJournal
+from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.scheduling.slots import Slots
 from mesh.extensions.tasks.store.key_settlement import KeySettlement
 from mesh.transport.upkeep import Upkeep

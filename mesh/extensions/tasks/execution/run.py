@@ -39,7 +39,6 @@ from mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, i
 from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.extensions.tasks.journal import failures, values
 from mesh.extensions.tasks.journal.entries import (
-    NAMES_SHOWN,
     AttemptFailed,
     Defaulted,
     Ended,
@@ -49,11 +48,11 @@ from mesh.extensions.tasks.journal.entries import (
     Started,
     StateChanged,
     StepFailed,
-    large_of,
-    shown_names,
 )
 from mesh.extensions.tasks.journal.errors import HOW_TO_RESOLVE, Fatal, UnfitValue
+from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.journal.logs import audit_end, log_end
+from mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import encoded

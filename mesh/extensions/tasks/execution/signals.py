@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, Deadline, filled_in, outcome_of
+from mesh.extensions.tasks.execution.outcomes import deliver
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import Received, Receiving, SignalDropped, Signaled, TimedOut
@@ -53,7 +54,7 @@ class Receive:
         operation = self._operation
         outcome = await attempt.outcome(operation, self._perform)
         if not isinstance(outcome.entry, Received):
-            await attempt.deliver(operation, outcome)
+            await deliver(attempt, operation, outcome)
             error = TimeoutError(f"no signal {self._name!r} in time")
             attempt.calls.errors.add(operation, error, "question", self._name)
             raise error
@@ -64,7 +65,7 @@ class Receive:
             # Other code has received it, and may have acted on it.
             attempt.end.unfit = f"the received signal {self._name!r} does not fit the code here: {wrong}"
             await attempt.stop_here("moved")
-        await attempt.deliver(operation, outcome)
+        await deliver(attempt, operation, outcome)
         return value
 
     async def _reading_of(self, signal: Signaled) -> Raw:

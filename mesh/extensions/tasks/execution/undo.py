@@ -9,6 +9,7 @@ from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.attempt_parts import Phase
 from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.operations import outcome_of
+from mesh.extensions.tasks.execution.outcomes import deliver
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal.entries import UndoAwaited, UndoRecorded
 from mesh.extensions.tasks.journal.status import Outcome
@@ -63,7 +64,7 @@ async def record_undo(
         await attempt.write(operation, entry, decision=True)
         return await outcome_of(attempt, operation)
 
-    await attempt.deliver(operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
+    await deliver(attempt, operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
 
 
 async def _wait_for_upgrade(attempt: RunningAttempt, operation: Operation, children: Children) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from mesh.extensions.tasks.journal.entries import UndoEnded, shown_names
+from mesh.extensions.tasks.journal.entries import UndoEnded
+from mesh.extensions.tasks.journal.operation_names import shown_names
 from mesh.extensions.tasks.journal.status import Status
 
 

@@ -16,7 +16,6 @@ that reopens a failed task.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from enum import IntEnum
 from functools import reduce
 from operator import or_
@@ -26,6 +25,7 @@ import msgspec
 from msgspec import Raw
 
 from mesh.extensions.tasks.journal.failures import Failure
+from mesh.extensions.tasks.journal.large_values import shown
 from mesh.trust.principal import Principal
 
 PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
@@ -43,54 +43,8 @@ CallKind: TypeAlias = Literal["once", "question", "child"]
 # The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.
 WriteResult: TypeAlias = tuple[int, int, tuple[str, int, int] | None]
 
-INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 FIRED_TIMERS_MAX = 10_000  # of one function; older ones run in real time on replay
-NAMES_SHOWN = 5  # operations that a message lists
-EMPTY_NAME = '""'  # is recorded for a step that is named "", since "" stands for the task's own function
 NOTHING = Raw(b"\xc0")  # None in MessagePack
-
-# No step or question may have a name that begins with TIMER, so names with these prefixes cannot collide with theirs.
-TIMER = "\0"  # begins the operation of a sleep, or of a wait for a child
-NAMED = "name/"  # follows TIMER if the function has named the sleep
-CANCEL = f"{TIMER}cancel/"  # begins a cancel in the order of calls
-SIGNAL = f"{TIMER}{NAMED}{TIMER}signal/"  # begins a call that receives or sends a signal; it outlasts checkpoints
-
-_REFERENCE_TYPE = 1  # the code of the MessagePack extension that holds a ``Large``
-_EXTENSION_MARKERS = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")  # the first bytes of "ext" and "fixext"
-
-
-class Large(msgspec.Struct, frozen=True, array_like=True):
-    """The location of a large value: in lines of the record, or in a blob if it comes from format 2."""
-
-    size: int  # in bytes
-    first: int = 0  # the number of its first line
-    count: int = 0  # the number of its lines
-    term: tuple[int, int, int] = (0, 0, 0)  # the ``Term`` in which those lines were written
-    blob: str = ""  # the id of the blob, or ""
-
-
-def reference(large: Large) -> Raw:
-    """Return what an entry stores in place of a large value."""
-    # No value can contain a MessagePack extension, so none is mistaken for a reference.
-    extension = msgspec.msgpack.Ext(_REFERENCE_TYPE, encode(large))
-    return Raw(encode(extension))
-
-
-def large_of(stored: Raw) -> Large | None:
-    """Return the location that ``stored`` refers to, or None if it is the value itself."""
-    marker = memoryview(stored)[0]
-    if marker not in _EXTENSION_MARKERS:
-        return None
-    extension = msgspec.msgpack.decode(stored)
-    return msgspec.msgpack.decode(extension.data, type=Large)
-
-
-def shown(stored: Raw) -> Any:
-    """Decode ``stored`` into plain values. A large value that is not loaded is shown by its size or its blob."""
-    large = large_of(stored)
-    if large is not None:
-        return {"$large": large.size or large.blob}
-    return msgspec.msgpack.decode(stored)
 
 
 class KeySearch(IntEnum):
@@ -807,18 +761,3 @@ def stored_of(entry: JournalEntry) -> Raw:
 def with_stored(entry: JournalEntry, stored: Raw) -> JournalEntry:
     """Return a copy of the entry with another value."""
     return msgspec.structs.replace(entry, stored=stored)
-
-
-def is_unnamed(operation: str) -> bool:
-    """Return whether ``operation`` is a sleep without a name, or a wait for a child.
-
-    These are numbered from the last checkpoint, so their names are used again after the next one.
-    """
-    return operation.startswith(TIMER) and not operation.startswith(NAMED, len(TIMER))
-
-
-def shown_names(operations: Iterable[str]) -> str:
-    """List the steps, questions and children among ``operations`` for a message. Returns "" if there is none."""
-    names = [name for name in dict.fromkeys(operations) if name and not name.startswith(TIMER)]
-    text = ", ".join(f"{name!r:.200}" for name in names[:NAMES_SHOWN])
-    return text if len(names) <= NAMES_SHOWN else f"{text} and {len(names) - NAMES_SHOWN} more"

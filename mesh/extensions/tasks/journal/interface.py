@@ -11,15 +11,9 @@ from typing import Any, Protocol
 from msgspec import Raw
 
 from mesh.extensions.records.wire import LINE_BYTES_MAX, Term
-from mesh.extensions.tasks.journal.entries import (
-    INLINE_BYTES_MAX,
-    NOTHING,
-    JournalEntry,
-    encode,
-    stored_of,
-    with_stored,
-)
+from mesh.extensions.tasks.journal.entries import NOTHING, JournalEntry, encode, stored_of, with_stored
 from mesh.extensions.tasks.journal.errors import UnfitValue
+from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
 from mesh.extensions.tasks.journal.status import Status
 from mesh.transport.tasks import start_later
 

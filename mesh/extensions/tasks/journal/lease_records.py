@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from mesh.extensions.tasks.journal.entries import TIMER, Leased, LeaseEnded, LockMissed, WriteResult
+from mesh.extensions.tasks.journal.entries import Leased, LeaseEnded, LockMissed, WriteResult
+from mesh.extensions.tasks.journal.operation_names import TIMER
 
 LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: that block has no results, and begins anew
 FAILED_BLOCK = f"{TIMER}failed block/"  # with a token, in ``clears``: the task has failed in that block

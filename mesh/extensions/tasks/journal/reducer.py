@@ -10,11 +10,10 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal import rewind
+from mesh.extensions.tasks.journal import retries, rewind
 from mesh.extensions.tasks.journal.advice import undo_failure
 from mesh.extensions.tasks.journal.entries import (
     NOTHING,
-    TIMER,
     Accepted,
     Answered,
     Asked,
@@ -81,14 +80,10 @@ from mesh.extensions.tasks.journal.entries import (
 )
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.inbox import Signal
-from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE
+from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.refusals import refusal_of
-from mesh.extensions.tasks.journal.status import KEEP_MS, NO_REQUEST, Attempt, Outcome, OutcomeEntry, Status, TaskEvent
-from mesh.extensions.tasks.journal.timeline import (
-    CAUSES,
-    command_text,
-    start_text,
-)
+from mesh.extensions.tasks.journal.status import KEEP_MS, Attempt, Outcome, OutcomeEntry, Status, TaskEvent
+from mesh.extensions.tasks.journal.timeline import CAUSES, command_text, start_text
 
 # An owner that writes one of these has got beyond the replay, so the task is no longer held.
 _Advance: TypeAlias = (
@@ -151,7 +146,7 @@ def _apply_after_failure(status: Status, entry: JournalEntry | None, failure: En
         status.submission.keep_ms = max(1, removal_ms - entry.at_ms)
     elif isinstance(entry, Started):
         # Format 2 has no entry for a retry, so in an imported journal the next start implies it.
-        _retry(status, CAUSES["retry"])
+        retries.reopen(status, CAUSES["retry"])
         _apply(status, entry)
 
 
@@ -182,7 +177,7 @@ def _apply(status: Status, entry: JournalEntry | None) -> None:
             # A completed step never runs again, so no replay needs the order of its calls. Under "" are the calls
             # of the task's own function, which must stay.
             if name:
-                _forget_call_order(status, name)
+                retries.forget_call_order(status, name)
         case StepFailed(name=name):
             if _settle(status, name, entry):
                 _operation_event(status, f"{name}: {entry.failure.text}")
@@ -337,14 +332,6 @@ def _apply_to_inbox(status: Status, entry: Receiving | Received | SignalDropped)
                 _operation_event(status, entry.reason)
 
 
-def _put_signals_back(status: Status, operations: list[str]) -> None:
-    """Let the next calls of ``ctx.receive`` have the signals that these have taken in vain."""
-    status.inbox.put_back(operations)
-    for operation in operations:
-        status.outcomes.pop(operation, None)
-        status.operations.filled.pop(operation, None)
-
-
 # -- commands ----------------------------------------------------------------------------------------------------------
 
 
@@ -361,12 +348,12 @@ def _apply_command(status: Status, command: Command) -> None:
         case Accepted():
             _on_accepted(status, command)
         case Requested(do="retry", from_step=str(step)) if not status.is_over:
-            _rewind(status, step)
+            retries.rewind_to(status, step)
             _end_hold(status)
         case Requested(do="retry"):
             if command.from_step is not None:
-                _rewind(status, command.from_step)
-            _retry(status, command_text(command))
+                retries.rewind_to(status, command.from_step)
+            retries.reopen(status, command_text(command))
             if not status.is_over:
                 status.request = command
         case Requested(is_forced=True) if status.is_undoing:
@@ -405,7 +392,7 @@ def _on_accepted(status: Status, command: Accepted) -> None:
     status.call_records.was_accepted = True
     _end_hold(status)
     if status.is_finished:
-        _retry(status, command_text(command))
+        retries.reopen(status, command_text(command))
         status.retry.was_resolved = True
 
 
@@ -414,80 +401,17 @@ def _end_hold(status: Status) -> None:
     status.owner.end_delay()
 
 
-def _rewind(status: Status, step: str) -> None:
-    status.call_records.on_rewind()
-    operations = dict.fromkeys(rewind.operations_from(status, step))
-    tokens = {
-        token for (_, name), token in status.leases.tokens.items() if name in operations and not status.has_failed(name)
-    }
-    for operation in operations:
-        status.timers.forget_fired_during(operation)
-        _forget_cancel(status, operation)
-        _forget_wait(status, operation)
-        _forget_call_order(status, operation)
-        status.question_records.own.pop(operation, None)
-        status.operations.filled.pop(operation, None)
-        for calls in status.operations.calls.values():
-            calls.pop(operation, None)
-    for token in sorted(tokens):
-        # A block that runs again from its first step takes a new lease. Any other needs the one that it had.
-        if rewind.first_step(status, [token]) is None:
-            status.leases.forget(token)
-        else:
-            status.leases.on_retry(token)
-
-
 def _on_resolved(status: Status, command: Resolved) -> None:
     name = command.name
     status.outcomes.pop(name, None)
     # A recorded cancel, or the filled copy of an earlier result, would override the new outcome.
-    _forget_cancel(status, name)
+    retries.forget_cancel(status, name)
     status.operations.filled.pop(name, None)
     status.onces.resolve(name, run_again=command.run_again)
     if not command.run_again:
         status.outcomes[name] = Outcome(status.count, StepCompleted(name, command.stored))
-    _retry(status, command_text(command))
+    retries.reopen(status, command_text(command))
     status.retry.was_resolved = True
-
-
-def _retry(status: Status, text: str) -> None:
-    """Reopen a failed task. ``text`` is for the event of its next start."""
-    assert status.end is not None
-    if status.end.has_open_cleanup:
-        _retry_cleanup(status, status.end, text)
-        return
-    if status.is_resumable:
-        _forget_cleanup(status, status.end.clears)
-    else:
-        status.call_records.on_retry(status.end.cleaned_up)
-    # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
-    _forget_failures(status, status.end.clears, with_children=True)
-    status.child_records.reopen(status.child_records)
-    _put_signals_back(status, [operation for operation in status.inbox.taken if operation not in status.outcomes])
-    status.call_records.forget_error_path()
-    status.end = None
-    status.is_bare = False
-    status.retry.begin(text)
-    status.request = NO_REQUEST
-    status.commands.cleanup_calls.clear()
-    _reset_limits(status)
-
-
-def _retry_cleanup(status: Status, end: Ended, text: str) -> None:
-    """Let a canceled task clean up again. For its callers it stays canceled."""
-    _forget_failures(status, end.clears, with_children=True)
-    status.child_records.reopen(status.commands.cleanup_calls)
-    status.end = replace(end, is_cleaning_up=True, has_open_cleanup=False)
-    status.retry.begin(text)
-    _reset_limits(status)
-
-
-def _reset_limits(status: Status) -> None:
-    """Otherwise the limit that has ended the task would still be used up."""
-    status.operations.failed_tries.clear()
-    status.tries = 0
-    status.owner.deaths = 0
-    status.owner.silent = ()
 
 
 # -- owners and attempts -----------------------------------------------------------------------------------------------
@@ -572,7 +496,7 @@ def _on_attempt_failed(status: Status, entry: AttemptFailed) -> None:
     status.owner.backoff = entry
     status.retry.requested_pause = entry if entry.is_pause_requested else None
     status.retry.overdue = None
-    _forget_failures(status, entry.clears)
+    retries.forget_failures(status, entry.clears)
     status.call_records.forget_error_path()
     _event(status, entry.error)
 
@@ -689,7 +613,7 @@ def _on_cancelled(status: Status, entry: Cancelled) -> None:
     status.operations.add_cancel(entry, status.count)
     status.inbox.waits.pop(operation, None)
     if operation in status.inbox.taken:
-        _put_signals_back(status, [operation])
+        retries.put_signals_back(status, [operation])
     if operation in status.owner.waits:
         del status.owner.waits[operation]
         _operation_event(status)
@@ -699,9 +623,9 @@ def _on_cleared(status: Status, entry: Cleared) -> None:
     operation = entry.operation
     match entry.what:
         case "cancel":
-            _forget_cancel(status, operation)
+            retries.forget_cancel(status, operation)
         case "calls":
-            _forget_call_order(status, operation)
+            retries.forget_call_order(status, operation)
         case "start":
             status.onces.begun.discard(operation)
         case "answer" if operation in status.outcomes:
@@ -728,84 +652,8 @@ def _on_checkpoint(status: Status, entry: Checkpoint) -> None:
     for operation in list(status.operations.unnamed):
         is_position = operation.removeprefix(TIMER).isdecimal()
         if operation not in status.owner.waits or is_position:
-            _forget_wait(status, operation)
+            retries.forget_wait(status, operation)
     _operation_event(status)
-
-
-def _forget_failures(status: Status, operations: tuple[str, ...], *, with_children: bool = False) -> None:
-    """Let those of ``operations`` run again that failed, timed out or were cancelled.
-
-    With ``with_children``, the waits for children among them are repeated too.
-    """
-    # A timeout may have led to the failure. If it fired at once, the work that it limits could never succeed.
-    status.timers.passed.clear()
-    status.operations.reopened.update(operations)
-    for operation in operations:
-        if operation.startswith(LOST_LEASE):
-            _forget_block(status, int(operation.removeprefix(LOST_LEASE)))
-        elif operation.startswith(FAILED_BLOCK):
-            _retry_block(status, int(operation.removeprefix(FAILED_BLOCK)))
-        _forget_cancel(status, operation)
-        if operation in status.onces.late_results:
-            status.outcomes[operation] = Outcome(status.count, status.onces.late_results.pop(operation))
-        # A ``once`` that has begun may have had its effect, so its failure stays until a person resolves it.
-        if operation in status.onces.begun or operation not in status.outcomes:
-            continue
-        entry = status.outcomes[operation].entry
-        if isinstance(entry, StepFailed | TimedOut):
-            del status.outcomes[operation]
-            # A question that is asked again needs a new deadline.
-            status.question_records.own.pop(operation, None)
-            if isinstance(entry, StepFailed):
-                # Otherwise the step would replay the failures inside it, and fail in the same way.
-                _forget_failures(status, entry.causes, with_children=with_children)
-        elif with_children and isinstance(entry, Joined):
-            del status.outcomes[operation]
-            status.child_records[entry.child].joins.discard(operation)
-
-
-def _forget_cleanup(status: Status, operations: tuple[str, ...]) -> None:
-    """Let the ``finally`` blocks of a resumed task run again at its real end. No ``once`` or child is repeated."""
-    for operation in operations:
-        if operation not in status.onces.begun and operation not in status.child_records:
-            _forget_wait(status, operation)
-
-
-def _retry_block(status: Status, token: int) -> None:
-    if rewind.has_results(status, [token]):
-        status.leases.on_retry(token)
-    else:
-        status.leases.forget(token)
-
-
-def _forget_block(status: Status, token: int) -> None:
-    """Let the steps run again that have failed under a lost lease."""
-    for operation in status.leases.forget(token):
-        if status.is_repeatable(operation):
-            _forget_wait(status, operation)
-            status.operations.filled.pop(operation, None)
-    status.operations.frontier = ""
-
-
-def _forget_cancel(status: Status, operation: str) -> None:
-    cancel = status.operations.remove_cancel(operation)
-    if cancel is not None:
-        # The call gets its whole time again, so the timer that has cancelled it must not fire at once.
-        status.timers.forget_fired(cancel.step, set(cancel.timer_times))
-
-
-def _forget_call_order(status: Status, step: str) -> None:
-    status.operations.calls.pop(step, None)
-    status.timers.paces.pop(step, None)
-
-
-def _forget_wait(status: Status, operation: str) -> None:
-    status.outcomes.pop(operation, None)
-    status.owner.waits.pop(operation, None)
-    status.operations.cancelled.pop(operation, None)
-    status.operations.cancel_positions.pop(operation, None)
-    status.operations.unnamed.pop(operation, None)
-    status.timers.forget_call(operation)
 
 
 # -- events ------------------------------------------------------------------------------------------------------------

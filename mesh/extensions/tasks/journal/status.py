@@ -17,7 +17,6 @@ from mesh.extensions.tasks.journal.call_records import CallRecords
 from mesh.extensions.tasks.journal.child_records import Child, ChildRecords, ChildTask
 from mesh.extensions.tasks.journal.entries import (
     NOTHING,
-    TIMER,
     Answered,
     Asked,
     ChildAnswered,
@@ -37,13 +36,13 @@ from mesh.extensions.tasks.journal.entries import (
     TimedOut,
     TimerFired,
     UndoRecorded,
-    is_unnamed,
-    shown,
 )
 from mesh.extensions.tasks.journal.errors import AlreadyAnswered, NotAsked
 from mesh.extensions.tasks.journal.head import WAITING, Head, State
 from mesh.extensions.tasks.journal.inbox import Inbox
+from mesh.extensions.tasks.journal.large_values import shown
 from mesh.extensions.tasks.journal.lease_records import LeaseRecords
+from mesh.extensions.tasks.journal.operation_names import TIMER, is_unnamed
 from mesh.extensions.tasks.journal.status_parts import (
     CommandRecords,
     LastCheckpoint,
@@ -56,12 +55,7 @@ from mesh.extensions.tasks.journal.status_parts import (
     SubmissionState,
     TimerRecords,
 )
-from mesh.extensions.tasks.journal.timeline import (
-    CAUSES,
-    RecentEntries,
-    TimelineEntry,
-    timeline,
-)
+from mesh.extensions.tasks.journal.timeline import CAUSES, RecentEntries, TimelineEntry, timeline
 from mesh.extensions.tasks.journal.undo_records import UndoRecords
 
 KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from mesh.extensions.tasks.journal.child_records import ChildQuestions
 from mesh.extensions.tasks.journal.entries import (
-    CANCEL,
     FIRED_TIMERS_MAX,
     Asked,
     AttemptFailed,
@@ -28,8 +27,8 @@ from mesh.extensions.tasks.journal.entries import (
     StepTry,
     TimerStarted,
     TryFailed,
-    is_unnamed,
 )
+from mesh.extensions.tasks.journal.operation_names import CANCEL, is_unnamed
 
 
 @dataclass(slots=True)

@@ -7,8 +7,6 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal, TypeAlias
 
 from mesh.extensions.tasks.journal.entries import (
-    NAMED,
-    TIMER,
     Accepted,
     Answered,
     AnswerSeen,
@@ -39,6 +37,7 @@ from mesh.extensions.tasks.journal.entries import (
     TryFailed,
     UndoEnded,
 )
+from mesh.extensions.tasks.journal.operation_names import NAMED, TIMER
 
 ENTRIES_MAX = 2000  # a status holds at most this many entries for its timeline, and then drops the older half
 

@@ -10,8 +10,6 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
-from functools import lru_cache
 from math import inf
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -27,10 +25,7 @@ from mesh.extensions.agents.directory import Directory
 from mesh.extensions.records.wire import CREATED, Header, Row, encode
 from mesh.extensions.tasks.journal.entries import Ended, StateChanged
 from mesh.extensions.tasks.journal.head import ENDED, Head
-from mesh.extensions.tasks.journal.history import History
 from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.logs import audit_end, log_end
-from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.wire import (
     FREE,
@@ -56,8 +51,10 @@ from mesh.extensions.tasks.scheduling.decisions import (
     decide,
     open_head,
 )
+from mesh.extensions.tasks.scheduling.finisher import Finisher
 from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from mesh.extensions.tasks.scheduling.node_failures import NodeFailures
+from mesh.extensions.tasks.scheduling.open_task import Agent, OpenTask, node_id
 from mesh.extensions.tasks.scheduling.queue import Candidates, Kind, Queue
 from mesh.extensions.tasks.scheduling.slots import AT_ONCE
 from mesh.extensions.tasks.store.store import TaskStore
@@ -76,109 +73,12 @@ ORPHAN_S = 3.0  # a node that has just joined may add its agents within this tim
 
 log = escaping_logger("gossamer.tasks")
 
-node_id = lru_cache(4096)(NodeId.parse)
-
-
-class Agent(NamedTuple):
-    """One task function of one agent on one node. Slots are counted for each of these."""
-
-    node: NodeId
-    namespace: str
-    name: str
-    task: str
-
 
 class Assignment(NamedTuple):
     """What the coordinator knew of a task when it asked the owner about it."""
 
     head: Head
     assignee: NodeId | None
-
-
-@dataclass(slots=True)
-class OpenTask:
-    """A task that this node coordinates. Times in ms are by the shared clock, the others by the monotonic one."""
-
-    id: str
-    head: Head
-    header: Header
-    agent: Agent | None = None  # to which it was last offered
-    assignee: NodeId | None = None  # the node to which it was offered, until that refuses or writes its start
-    is_granted: bool = False  # the assignee got the first ballot, so it may begin before its start is written
-    assignee_fate: Owner = "none"  # what became of such an assignee, if it never wrote its start
-    is_owner_lost: bool = False  # the owner has answered that it does not run the task
-    cause: str = ""  # what became of its last owner, for the next offer
-    is_writing: bool = False  # this node is writing to its record
-    compensation: asyncio.Task[Any] | None = None  # the write that runs its undos, which may take days
-    released_at: float = 0.0  # when it was seen to be released or parked
-    not_before: float = 0.0  # until then it may have an assignee that this node does not know of
-    recheck_ms: int | None = None  # when to evaluate it again
-    recheck_s: float | None = None
-    is_due: bool = False  # the shared clock has reached its start time
-    is_woken: bool = False  # it is parked, and its deadline is near
-
-    @property
-    def is_parked(self) -> bool:
-        """Whether it needs no owner for now."""
-        return self.head.parked is not None and not self.is_woken and self.assignee is None
-
-    def began_ms(self, deadline_ms: int) -> int:
-        """Return when the duration began that ends at this deadline."""
-        head = self.head
-        if head.parked is not None and head.parked.until_ms is not None:
-            return head.parked.until_ms - head.parked.duration_ms
-        return head.ended_ms or self.delayed_since_ms or deadline_ms - head.ttl_ms
-
-    @property
-    def kind(self) -> Kind:
-        """What an agent must offer to run it."""
-        head = self.head
-        # A task that has begun in the function without a version stays with it: another may not fit its journal.
-        version = "" if head.version is None and head.starts else head.version
-        return Kind(head.namespace, head.name, version, head.agent, head.preference)
-
-    @property
-    def is_early(self) -> bool:
-        """Whether it has a start time that is not known to have come."""
-        return self.head.start_ms is not None and not self.is_due
-
-    @property
-    def delayed_since_ms(self) -> int | None:
-        """When its ``delay`` began. None if it starts at once, or at a date."""
-        head = self.head
-        if head.start_ms is None or not head.start_delay_ms:
-            return None
-        return head.start_ms - head.start_delay_ms
-
-    @property
-    def is_committed(self) -> bool:
-        """Whether all of its record is known to be final."""
-        return self.header.committed >= self.header.seq
-
-    @property
-    def is_with_owner(self) -> bool:
-        """Whether its last owner has yet to run it, or to commit its end."""
-        head = self.head
-        is_settled = head.state in ENDED and self.is_committed
-        return bool(head.owner) and not head.left and not is_settled
-
-    def expected_node(self) -> NodeId | None:
-        """Return the node that should be running it, or committing its end."""
-        if self.assignee is not None:
-            return self.assignee
-        if not self.is_with_owner or self.is_parked:
-            return None
-        return node_id(self.head.owner)
-
-    def stop_compensation(self) -> None:
-        if self.compensation is not None:
-            self.compensation.cancel()
-
-    def lose_assignee(self, fate: Owner) -> None:
-        """Note that the assignee will not write its start."""
-        self.assignee = None
-        # Without a grant a node writes its start before it calls the function, so the task cannot have crashed it.
-        self.assignee_fate = fate if self.is_granted else "none"
 
 
 class Assigner:
@@ -198,9 +98,8 @@ class Assigner:
         self._context = context
         self._store = store
         self._directory = directory
-        self._cancel_children = cancel_children
         self._compensate = compensate
-        self._metrics = metrics
+        self._finisher = Finisher(context, store, directory, cancel_children, metrics)
         self._records = store.records
         self._members = store.records.members
         self._open: dict[str, OpenTask] = {}
@@ -507,7 +406,7 @@ class Assigner:
             case Assign():
                 self._enqueue(key, task, decision.cause, is_ttl_checked=now_ms is not None)
             case Finish():
-                self._start_write(key, task, self._finish(task, decision.entry))
+                self._start_write(key, task, self._finisher.finish(task, decision.entry))
             case Compensate():
                 self._start_write(key, task, self._run_undos(key, task))
             case Wait():
@@ -641,48 +540,6 @@ class Assigner:
     async def _mark_orphaned(self, header: Header, head: Head) -> None:
         journal = self._store.journal(header)
         await journal.finish(StateChanged("recovering"), lambda: journal.status.count == head.count)
-
-    async def _finish(self, task: OpenTask, end: Ended | None) -> None:
-        """Write ``end``, or with None commit the end that the record has."""
-        head = task.head
-        journal = self._store.journal(task.header)
-
-        def is_unchanged() -> bool:
-            # The decision was made on this node's copy. A start or a retry that the copy lacks makes it void.
-            return journal.status.count == head.count
-
-        if end is not None:
-            keep_ms = head.keep_ms or self._offered_keep_ms(head)
-            end = replace(end, at_ms=await self._records.clock.now_ms(), keep_ms=keep_ms)
-        if end is None or head.state in ENDED:
-            # The task has ended before, so it must not be counted and logged a second time.
-            await journal.finish(end, is_unchanged)
-            return
-
-        # The children come first: after the end of their parent, no node would cancel them if this one crashed.
-        if head.has_attached:
-            # The end of a minority may be replaced, and a cancel cannot be undone.
-            if self._members.missing(task.header.config):
-                return
-            parent = History(self._store, task.id)
-            await parent.refresh()
-            if parent.status.count != head.count:
-                # The task has changed, or its head lags behind. This writes no entry, and repairs such a head.
-                await journal.finish(None, lambda: False)
-                return
-            await self._cancel_children(parent.status, end)
-
-        if await journal.finish(end, is_unchanged) and head.cleanup_state is None:
-            self._metrics.other_ends[end.state] += 1
-            audit_end(self._store.audit, journal.status, end)
-        if journal.status.end == end:
-            with task_span(self._context.spans, journal):
-                log_end(journal.status, end)
-
-    def _offered_keep_ms(self, head: Head) -> int:
-        """Return the longest ``keep=`` that an agent has for this task. A journal has it only from its first start."""
-        agents = [agent for agent in self._directory.records() if agent.namespace == head.namespace]
-        return max((offer.keep_ms for agent in agents for offer in agent.tasks if offer.name == head.name), default=0)
 
     # -- offers ------------------------------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from mesh.extensions.agents.records import AgentRecord
 from mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, State, restored_state
 from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.scheduling.assigner import node_id
+from mesh.extensions.tasks.scheduling.open_task import node_id
 from mesh.extensions.tasks.scheduling.queue import Kind
 from mesh.transport.identity import NodeId
 

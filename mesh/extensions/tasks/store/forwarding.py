@@ -19,8 +19,9 @@ from mesh.extensions.agents.large_values import CHUNK_BYTES, VALUE_BYTES_MAX
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.task_names import FORWARD
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Command, large_of
+from mesh.extensions.tasks.journal.entries import Command
 from mesh.extensions.tasks.journal.history import History, Journals
+from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.journal.submission import Submission
 from mesh.extensions.tasks.journal.wire import id_of
 from mesh.transport.identity import NodeId

@@ -29,7 +29,6 @@ from mesh.extensions.tasks.journal.entries import (
     ChildEnded,
     Ended,
     JournalEntry,
-    Large,
     OnceStarted,
     Started,
     StepCompleted,
@@ -37,12 +36,12 @@ from mesh.extensions.tasks.journal.entries import (
     TimedOut,
     decode,
     encode,
-    reference,
     stored_of,
     with_stored,
 )
 from mesh.extensions.tasks.journal.head import decode_head
 from mesh.extensions.tasks.journal.interface import TaskJournal, Write
+from mesh.extensions.tasks.journal.large_values import Large, reference
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.record_source import GetBlob, RecordSource

@@ -13,9 +13,10 @@ from mesh.extensions.records.records import Records
 from mesh.extensions.records.wire import Watch
 from mesh.extensions.storage.errors import UnknownRecord
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, Submitted, decode, large_of
+from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, Submitted, decode
 from mesh.extensions.tasks.journal.head import Head, decode_head
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.store.duplicates import Record, find_all, is_dropped
 
 GetBlob = Callable[[str], Awaitable[bytes]]
