@@ -119,6 +119,30 @@ def test_the_lists_of_public_names_have_those_of_the_core(core):
     assert not {"Agent", "TaskFailed", "survives"} & {*names}
 
 
+OBSERVED = """
+import msgspec
+import mesh.extensions.observe.web.server
+from mesh.control.requests import decode
+from mesh.core.extension import Extension
+from sim import World
+
+async def ask(node):
+    for name in ("readiness", "findings", "topology", "spaces", "traces", "metrics"):
+        await decode(msgspec.msgpack.encode({"do": name}), Extension.control_of(node)).answer(node)
+        print(name)
+
+with World(seed=1) as world:
+    host = world.add_node("a")
+    host.run(ask(host.node))
+"""
+
+
+@pytest.mark.slow
+def test_a_node_can_be_observed_without_the_other_extensions(tmp_path):
+    source = source_without({*NAMES} - {"http", "observe"}, tmp_path)
+    assert output_of(OBSERVED, source).split()[-1] == "metrics"
+
+
 def test_a_member_is_invited_and_revoked(core, tmp_path):
     with contextlib.ExitStack() as cleanup:
         reader = Reader(tmp_path, cleanup)

@@ -58,7 +58,7 @@ CORES = (
     "mesh/extensions/records/errors.py", "mesh/extensions/storage/errors.py",
     *(f"mesh/extensions/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),
     *(f"mesh/extensions/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
-    *(f"mesh/extensions/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
+    *(f"mesh/extensions/observe/web/{each}.py" for each in ("topology", "json_values")), "mesh/base/excerpts.py",
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
     *(f"mesh/extensions/tasks/journal/{each}.py"
@@ -83,7 +83,7 @@ CORES = (
     *(f"mesh/extensions/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
     "mesh/extensions/agents/cron.py", "mesh/extensions/yjs/wire.py", "mesh/extensions/yjs/presence.py",
-    "mesh/extensions/observe/tracing/tree.py", "mesh/extensions/records/log.py", "mesh/extensions/records/wire.py",
+    "mesh/base/span_tree.py", "mesh/extensions/records/log.py", "mesh/extensions/records/wire.py",
     *(f"mesh/extensions/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
     *(f"mesh/extensions/folders/{each}.py" for each in ("errors", "head", "tree")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",

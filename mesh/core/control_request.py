@@ -18,6 +18,7 @@ from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
 from mesh.trust.statements import Role
 
+Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000)]  # rows in one answer
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 Priority: TypeAlias = Literal["high", "normal", "low"]
 Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=86_400)]

@@ -22,9 +22,9 @@ from mesh.extensions.a2a.raw import ENVELOPE, MESSAGE, envelope_of
 from mesh.extensions.a2a.sdk_repairs import check_request
 from mesh.extensions.gateway.base.external_functions import as_word
 from mesh.extensions.gateway.base.mesh_access import NodeAccess, NoSkill, Offer, the_one
-from mesh.extensions.gateway.base.numbers import Rounded, with_integers
 from mesh.extensions.gateway.base.values import NoParameter
 from mesh.extensions.http.callers import ANYONE, Caller
+from mesh.extensions.http.numbers import Rounded, with_integers
 from mesh.extensions.http.proxies import public_url
 from mesh.extensions.http.request_checks import CALLER
 

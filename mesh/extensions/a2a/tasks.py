@@ -27,9 +27,9 @@ from mesh.extensions.a2a.request_info import RequestInfo, info_of
 from mesh.extensions.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.extensions.a2a.task_view import CONTROL, View
 from mesh.extensions.gateway.base.mesh_access import ListIncomplete, NodeAccess, Offer
-from mesh.extensions.gateway.base.numbers import Rounded, with_integers
 from mesh.extensions.gateway.base.shown_questions import was_shown
 from mesh.extensions.gateway.base.values import to_answer
+from mesh.extensions.http.numbers import Rounded, with_integers
 from mesh.extensions.records.errors import NoQuorum
 from mesh.extensions.tasks.api.firm_handle import FirmHandle
 from mesh.extensions.tasks.journal.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -15,6 +16,7 @@ from mesh.core.control_request import (
     ControlStream,
     ControlUpload,
     DangerousRequest,
+    Limit,
     Name,
     NotSo,
 )
@@ -97,3 +99,20 @@ class BlobList(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         async for each in self.blobs(node):
             yield each.name, each.size
+
+
+class LargestBlobs(ControlQuery, frozen=True, tag="largest-blobs"):
+    """The largest blobs that the caller may see, and the number and size of all."""
+
+    limit: Limit = 100
+
+    async def answer(self, node: CoreNode) -> Any:
+        context = BlobsExtension.of(node).context
+        rows = [
+            {"ref": ref, "bytes": size, "namespace": namespace}
+            for namespace in dict.fromkeys(("default", *context.private))
+            if context.rights.may_see(namespace) and context.rights.may_see(namespace, context.id)
+            async for ref, size in BlobList(namespace=namespace).items(node)
+        ]
+        largest = heapq.nlargest(self.limit, rows, key=lambda row: row["bytes"])
+        return {"rows": largest, "count": len(rows), "bytes": sum(row["bytes"] for row in rows)}

@@ -12,7 +12,7 @@ MANIFEST = Manifest(
         CommandEntry("leader", "cli.locks:leader", "Locks and consensus", reach="any member"),
         CommandEntry("kv", "cli.kv:kv", "Locks and consensus", reach="any member"),
     ),
-    entry_points={"up": "cli.use:ConsensusPlugin"},
+    entry_points={"up": "cli.use:ConsensusPlugin", "voters": "voter_requests:VotersStatus"},
     errors=("base.errors",),
     spaces=("mesh.consensus", "mesh.voters"),
     requests=("mesh/consensus",),

@@ -15,7 +15,8 @@ from msgspec import Meta
 
 from mesh.base.dangers import Danger
 from mesh.base.errors import ValueRefused
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest
+from mesh.base.excerpts import PREVIEW_CHARS, excerpt
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Limit
 from mesh.core.node import CoreNode
 from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
 from mesh.extensions.consensus.extension import ConsensusExtension
@@ -211,3 +212,20 @@ def _caller(entry: StoredKey) -> str:
         case [str(name), _]:
             return name
     return "?"
+
+
+class Keys(ControlQuery, frozen=True, tag="kv-keys"):
+    """The first linearizable keys, with the beginning of their values. ``prefix`` applies within a ``store``."""
+
+    store: Prefix = ""
+    prefix: Prefix = ""
+    limit: Limit = 100
+
+    async def answer(self, node: CoreNode) -> Any:
+        page = await read_prefix(node, f"kv/{self.store}\0{self.prefix}" if self.store else "kv/", self.limit)
+        rows = []
+        for entry in page.entries:
+            store, key = split_key(entry)
+            value, _ = excerpt(value_of(entry), PREVIEW_CHARS)
+            rows.append({"store": store, "key": key, "version": entry.modified, "value": value})
+        return {"rows": rows, "has_more": page.has_more}

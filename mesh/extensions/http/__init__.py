@@ -1,4 +1,4 @@
-"""Checks of HTTP requests that the gateways and the live page share: hosts, callers, limits and TLS."""
+"""Checks of HTTP requests that the gateways and the live page share: hosts, callers, limits, numbers and TLS."""
 
 from mesh.base.manifest import Manifest
 

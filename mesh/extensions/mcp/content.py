@@ -15,9 +15,9 @@ from referencing import Registry
 
 from crdt.typed.schema_reader import Schema, items_of, options_of, rewritten
 from mesh.extensions.gateway.backends.base import describe
-from mesh.extensions.gateway.base.numbers import with_integers
 from mesh.extensions.gateway.base.schemas import as_field, for_clients, is_part
 from mesh.extensions.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
+from mesh.extensions.http.numbers import with_integers
 from mesh.messaging.content.part import Part
 
 # A tool takes and returns an object, so any other value is wrapped in such a field.

@@ -19,19 +19,11 @@ from crdt.typed.schema_reader import Schema
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
 from mesh.extensions.gateway.base.mesh_access import Event, Offer, is_answer, value_of
-from mesh.extensions.gateway.base.numbers import with_integers
 from mesh.extensions.gateway.base.schemas import for_clients
 from mesh.extensions.gateway.base.stopping import Stopped, Stopping
 from mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
-from mesh.extensions.mcp.content import (
-    as_progress,
-    as_text,
-    failure,
-    reason,
-    to_content,
-    to_contents,
-    to_task_result,
-)
+from mesh.extensions.http.numbers import with_integers
+from mesh.extensions.mcp.content import as_progress, as_text, failure, reason, to_content, to_contents, to_task_result
 from mesh.extensions.mcp.forms import FIELD, Form, form_for
 from mesh.extensions.mcp.names import ANSWER, ToolNames
 from mesh.extensions.mcp.progress import Progress

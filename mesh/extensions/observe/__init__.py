@@ -1,9 +1,16 @@
-"""What operators see of a mesh: metrics, traces and the live page."""
+"""What operators see of a mesh: metrics, traces and the live page.
+
+Other extensions answer the page's requests about their own data, and may declare these entry points:
+
+    "voters"  a control request for the status of Raft groups, which the page diagnoses
+    "trace"   a function that finds a trace by the id of a task
+    "spans"   a function that returns the stored spans of a trace
+"""
 
 from mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
-    needs=("http", "blobs", "consensus", "tasks", "gateway"),
+    needs=("http",),
     commands=(
         CommandEntry(
             "web",
@@ -11,14 +18,6 @@ MANIFEST = Manifest(
             "Start here",
             summary="Serve a live page of the mesh, beside a running node.",
             before="doctor",
-        ),
-        CommandEntry(
-            "top",
-            "cli.top:top",
-            "Agents and tasks",
-            reach="any member",
-            summary="Show nodes, agents and tasks, live.",
-            before="history",
         ),
         CommandEntry("trace", "cli.traces:trace", "Agents and tasks", reach="any member"),
     ),

@@ -7,8 +7,15 @@ MANIFEST = Manifest(
     commands=(
         CommandEntry("task", "cli.commands:task", "Agents and tasks", reach="any member"),
         CommandEntry("schedules", "cli.schedules:schedules", "Agents and tasks", reach="any member"),
+        CommandEntry(
+            "top",
+            "cli.top:top",
+            "Agents and tasks",
+            reach="any member",
+            summary="Show nodes, agents and tasks, live.",
+        ),
     ),
-    entry_points={"remote": "cli.remote:REMOTE"},
+    entry_points={"remote": "cli.remote:REMOTE", "trace": "traces:find_trace", "spans": "traces:recorded_spans"},
     errors=("journal.errors",),
     spaces=("mesh.schedules",),
     reader_requests=(

@@ -33,6 +33,7 @@ class TasksLoader(Extension):
         "mesh.extensions.tasks.control",
         "mesh.extensions.tasks.client_requests",
         "mesh.extensions.tasks.schedule_requests",
+        "mesh.extensions.tasks.page_requests",
     )
     is_idle = True
     _node: CoreNode

@@ -235,6 +235,10 @@ class Spans:
         )  # fmt: skip
 
 
+def name_of(operation: str, subject: str) -> str:
+    return f"{operation} {valid(subject)[:NAME_CHARS_MAX]}".rstrip()
+
+
 def error_text(text: str) -> str:
     """Truncate the text of an error before it quotes a refused value, since an argument or a result may be a secret."""
     found = _BEFORE_QUOTE.search(text, 0, TEXT_CHARS_MAX)

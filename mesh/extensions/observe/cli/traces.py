@@ -56,7 +56,7 @@ def tree_lines(answer: dict[str, Any]) -> Iterator[str]:
     """A heading, and a line for each span: its place in the tree, node, duration, place in time, and error."""
     import msgspec
 
-    from mesh.extensions.observe.tracing.tree import OPEN, TASK_ID, SpanRecord, walk
+    from mesh.base.span_tree import OPEN, TASK_ID, SpanRecord, walk
 
     rows = [*walk(msgspec.convert(answer["spans"], list[SpanRecord]))]
     began = min(each.start_ns for _, each in rows)

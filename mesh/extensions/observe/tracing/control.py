@@ -1,10 +1,9 @@
-"""The control requests about traces. They ask all members for their spans, and read the journals of tasks."""
+"""The control requests about traces. They ask all members for their spans, and extensions for stored ones."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable
 from contextlib import suppress
 from typing import Annotated, Any
 
@@ -12,28 +11,20 @@ import msgspec
 from msgspec import Meta
 
 from mesh.base.errors import MeshError
+from mesh.base.extensions import entry_points, load
+from mesh.base.span_tree import Report, SpanRecord, joined
 from mesh.core.control_request import ControlQuery, Name, NotSo
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.observe.tracing.extension import LATEST, LISTED_MAX, SPANS, TracingExtension
-from mesh.extensions.observe.tracing.journals import spans_in
-from mesh.extensions.observe.tracing.tree import TASK_ID, Report, SpanRecord, joined
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.extensions.tasks.journal.spans import origin_of, place_of
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.lookup import find_task
 from mesh.messaging.content.spans import LEFT_OUT, Parent
 from mesh.transport.identity import NodeId
 
-ANSWER_S = 3.0  # for all members together, and again for all journals
+ANSWER_S = 3.0  # for all members together
 ASKED_MAX = 64  # members at a time
-TASKS_MAX = 200  # journals that are read for one trace
 SPANS_MAX = 5000  # in one answer; the later ones in the tree are left out
-DAY_MS = 86_400_000
 
 _TRACE_ID = re.compile("[0-9a-f]{32}")
-_TASK_ID = re.compile("[0-9a-f]{1,20}")
 
 
 class ShowTrace(ControlQuery, frozen=True, tag="trace"):
@@ -46,15 +37,14 @@ class ShowTrace(ControlQuery, frozen=True, tag="trace"):
 
     async def answer(self, node: CoreNode) -> Any:
         context = TracingExtension.of(node).context
-        trace_id, task_ids = await _resolve(context, self.id)
+        trace_id, task_id = await _resolve(context, self.id)
         reports, missing = await _ask_members(context, SPANS, trace_id)
         kept = [span for each in reports for _, span in each.spans]
-        task_ids += [str(each.attributes[TASK_ID]) for each in kept if TASK_ID in each.attributes]
-        tasks, are_all = await _read_tasks(node, trace_id, task_ids)
-        names = {str(each.id): each.name for each in context.peers.values()}
-        reported = {(each.attributes.get(TASK_ID), each.name, each.node) for each in kept}
-        for status in tasks:
-            kept += spans_in(status, reported, lambda id: names.get(id, id[:8]), context.now_ms())
+        are_all = True
+        for extension, target in entry_points("spans").items():
+            recorded, is_complete = await load(extension, target)(context, trace_id, task_id, kept)
+            kept += recorded
+            are_all &= is_complete
         if not kept:
             silent = f", and {len(missing)} did not report" if missing else ""
             raise NotSo(
@@ -69,7 +59,7 @@ class ShowTrace(ControlQuery, frozen=True, tag="trace"):
             "trace_id": trace_id,
             "spans": msgspec.to_builtins(spans[:SPANS_MAX]),
             "missing": missing,
-            "incomplete": has_holes or is_cut or not are_all or any(each.recent.omitted for each in tasks),
+            "incomplete": has_holes or is_cut or not are_all,
         }
 
 
@@ -89,20 +79,16 @@ class ListTraces(ControlQuery, frozen=True, tag="traces"):
         return {"traces": [{"trace_id": id, **msgspec.to_builtins(each)} for id, each in newest], "missing": missing}
 
 
-async def _resolve(context: Context, given: str) -> tuple[str, list[str]]:
-    """The id of the trace, and those of tasks that may be in it. Raises ``NotSo``."""
+async def _resolve(context: Context, given: str) -> tuple[str, str | None]:
+    """The id of the trace, and that of the task if one was given. Raises ``NotSo``."""
     id = given.strip().lower()
     id = parent.trace_id if (parent := Parent.parse(id)) else id
     if _TRACE_ID.fullmatch(id):
-        at_ms, task_id = origin_of(id)
-        return id, [task_id] if at_ms < context.now_ms() + DAY_MS else []
-    engine = TasksExtension.of(context.node).engine
-    try:
-        with suppress(UnknownTask):
-            task = await find_task(engine, id if _TASK_ID.fullmatch(id) else given.strip())
-            return place_of(task.known)[0].trace_id, [task.id]
-    except ValueError as ambiguous:
-        raise NotSo(f"{ambiguous}: give more of the id") from None
+        return id, None
+    for extension, target in entry_points("trace").items():
+        found: tuple[str, str] | None = await load(extension, target)(context, given.strip())
+        if found is not None:
+            return found
     raise NotSo(f"no task has the id {given!r}, and a trace id must have 32 hex digits")
 
 
@@ -133,28 +119,3 @@ async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Rep
         [reports[each.id] for each in peers if each.id in reports],
         [each.name for each in missing if not context.members.is_retired(each.id)],
     )
-
-
-async def _read_tasks(node: CoreNode, trace_id: str, ids: Iterable[str]) -> tuple[list[Status], bool]:
-    """Those of the tasks, their parents and their children that are in the trace, and whether all could be read."""
-    found: dict[str, Status | None] = {}
-    wanted = dict.fromkeys(ids)
-
-    async def read(id: str) -> None:
-        with suppress(MeshError):
-            try:
-                status = await TasksExtension.of(node).engine.task(id).refresh()
-            except UnknownTask:
-                found[id] = None
-                return
-            found[id] = status if place_of(status)[0].trace_id == trace_id else None
-            if found[id] is not None:
-                wanted.update(dict.fromkeys(filter(None, (status.parent, *(each.id for each in status.children)))))
-
-    asked = 0
-    with suppress(TimeoutError):
-        async with asyncio.timeout(ANSWER_S):
-            while level := [*wanted][asked:TASKS_MAX]:
-                asked += len(level)
-                await asyncio.gather(*map(read, level))
-    return [status for id in wanted if (status := found.get(id)) is not None], len(found) == len(wanted)

@@ -14,10 +14,10 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 
 from mesh.base.loggers import escaping_logger
+from mesh.base.span_tree import STATE
 from mesh.core.extension import Context
-from mesh.extensions.observe.tracing.reports import attributes_of, kind_of, name_of
-from mesh.extensions.tasks.journal.spans import STATE
-from mesh.messaging.content.spans import ACTIVE, Span, valid
+from mesh.extensions.observe.tracing.reports import attributes_of, kind_of
+from mesh.messaging.content.spans import ACTIVE, Span, name_of, valid
 
 log = escaping_logger("gossamer.traces")
 

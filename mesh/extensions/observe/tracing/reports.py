@@ -8,9 +8,9 @@ from itertools import islice
 
 import msgspec
 
+from mesh.base.span_tree import OPEN, TASK_ID, Report, SpanRecord
 from mesh.core.extension import Context
-from mesh.extensions.observe.tracing.tree import OPEN, TASK_ID, Report, SpanRecord
-from mesh.messaging.content.spans import NAME_CHARS_MAX, Span, valid
+from mesh.messaging.content.spans import Span, name_of, valid
 from mesh.transport.identity import NodeId
 
 SEARCHED_MAX = 5000  # spans, for a list of the latest traces: about 10 ms
@@ -20,10 +20,6 @@ KINDS = {
     "request": "client", "stream": "client", "send": "producer", "publish": "producer", "broadcast": "producer",
     "handle": "server", "receive": "consumer", "gateway": "server", "client": "server", "task": "consumer",
 }  # fmt: skip
-
-
-def name_of(operation: str, subject: str) -> str:
-    return f"{operation} {valid(subject)[:NAME_CHARS_MAX]}".rstrip()
 
 
 def kind_of(span: Span) -> str:

@@ -5,33 +5,25 @@ from __future__ import annotations
 import asyncio
 import heapq
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Any
 
-from msgspec import Meta
-
-from mesh.base.errors import MeshError
+from mesh.base.excerpts import PREVIEW_CHARS, excerpt
+from mesh.base.extensions import entry_points, load
 from mesh.control.node_requests import Explain, Members, Status
 from mesh.control.state_requests import Key, SpaceQuery
-from mesh.core.control_request import ControlQuery, NotSo
+from mesh.core.control_request import ControlQuery, ControlRequest, Limit, NotSo
 from mesh.core.diagnosis import diagnose
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
-from mesh.extensions.consensus.voter_requests import VotersStatus
-from mesh.extensions.observe.web.excerpts import excerpt
 from mesh.extensions.observe.web.extension import WebExtension
-from mesh.extensions.tasks.control import task_fields
-from mesh.extensions.tasks.extension import TasksExtension
 from mesh.state.space import Space
 
 # Measuring a space blocks the node for up to 20 µs an operation. One with more operations than this is
 # measured only on request.
 MEASURED_OPERATIONS_MAX = 10_000
-PREVIEW_CHARS = 200  # of a value in a list
 VALUE_CHARS = 100_000  # of a value that is shown by itself
 PREVIEWED_BYTES_MAX = 64 << 10  # a larger value is read only when it is opened
 CONFLICTS_MAX = 100  # in one answer, which also has their number
-
-Limit = Annotated[int, Meta(ge=1, le=1000)]
 
 
 class Topology(ControlQuery, frozen=True, tag="topology"):
@@ -46,7 +38,10 @@ class Findings(ControlQuery, frozen=True, tag="findings"):
 
     async def answer(self, node: CoreNode) -> Any:
         status, members, explained = [await each.answer(node) for each in (Status(), Members(), Explain())]
-        groups = await VotersStatus().answer(node)
+        groups = []
+        for extension, target in entry_points("voters").items():
+            request = load(extension, target)()
+            groups += await request.answer(node)
         return [asdict(each) for each in diagnose(status, members, explained, groups)]
 
 
@@ -67,32 +62,6 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
         if context.joining.awaits("first member"):
             return "the node is looking for other members"
         return UNREACHED if context.joining.awaits("required member") else ""
-
-
-class Questions(ControlQuery, frozen=True, tag="questions"):
-    """The newest ``limit`` tasks with open questions, and these questions. A task that cannot be read now has an
-    ``error`` instead."""
-
-    limit: Limit = 20
-
-    async def answer(self, node: CoreNode) -> Any:
-        engine = TasksExtension.of(node).engine
-        listed = await engine.list(is_asking=True, limit=self.limit)
-
-        async def questions_of(id: str) -> dict[str, Any]:
-            task = engine.task(id)
-            try:
-                await task.refresh()
-            except MeshError as failed:
-                return {"questions": [], "error": str(failed)}
-            return {"questions": task_fields(node, task)["questions"], "error": ""}
-
-        asked = await asyncio.gather(*(questions_of(each.id) for each in listed))
-        tasks = [
-            {"id": task.id, "name": task.name, "namespace": task.namespace, "at_ms": task.at_ms, **each}
-            for task, each in zip(listed, asked, strict=True)
-        ]
-        return {"tasks": tasks, "silent": [each.name for each in listed.silent], "has_more": listed.has_more}
 
 
 class Spaces(ControlQuery, frozen=True, tag="spaces"):
@@ -178,3 +147,26 @@ def existing_space(node: CoreNode, name: str) -> Space:
 def _size(space: Space) -> dict[str, Any]:
     clock = space.clock
     return {"name": space.name, "operations": sum(clock.values()), "writers": len(clock)}
+
+
+class LatestDeadLetters(ControlRequest, frozen=True, tag="latest-dead-letters"):
+    """The latest dead letters of this node, without their bodies, and the number of all. It is for admins."""
+
+    for_clients = True
+
+    limit: Limit = 100
+
+    async def answer(self, node: CoreNode) -> Any:
+        context = WebExtension.of(node).context
+        letters = node.dead_letters()
+        rows = [
+            {
+                "id": letter.id,
+                "to": context.members.name_of(letter.to),
+                "reason": letter.reason,
+                "tries": letter.tries,
+                "at_ms": letter.created_ms,
+            }
+            for letter in heapq.nlargest(self.limit, letters, key=lambda letter: letter.created_ms)
+        ]
+        return {"rows": rows, "count": len(letters)}

@@ -16,11 +16,7 @@ LINKS = "mesh/links"  # a request to a member: its ``Report``
 class WebExtension(Extension):
     """Reports this node's links, and collects those of the others."""
 
-    control = (
-        "mesh.extensions.observe.web.control",
-        "mesh.extensions.observe.web.listings",
-        "mesh.extensions.observe.web.table_views",
-    )
+    control = ("mesh.extensions.observe.web.control", "mesh.extensions.observe.web.table_views")
 
     def __init__(self) -> None:
         self._survey: Survey | None = None

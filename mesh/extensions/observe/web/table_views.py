@@ -10,12 +10,13 @@ from typing import Any
 from crdt.tables.flat import plain_records
 from crdt.tables.reading import ABSENT, ids_in
 from crdt.tables.sql_tables import columns_of
+from mesh.base.excerpts import MORE, excerpt
 from mesh.control.sql_answer import SqlAnswer
 from mesh.control.sql_requests import SqlQuery, stored_tables
 from mesh.control.state_requests import Key, SpaceQuery
+from mesh.core.control_request import Limit
 from mesh.core.node import CoreNode
-from mesh.extensions.observe.web.control import Limit, existing_space
-from mesh.extensions.observe.web.excerpts import MORE, excerpt
+from mesh.extensions.observe.web.control import existing_space
 from mesh.extensions.observe.web.json_values import as_line
 
 CELL_CHARS = 300

@@ -24,8 +24,8 @@ from mesh.extensions.a2a.parts import from_a2a, to_a2a
 from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
 from mesh.extensions.agents.parameters import Parameters, schema_of
 from mesh.extensions.agents.results import marked
-from mesh.extensions.gateway.base.numbers import may_be_rounded
 from mesh.extensions.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
+from mesh.extensions.http.numbers import may_be_rounded
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(

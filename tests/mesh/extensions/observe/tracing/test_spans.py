@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, CallInfo, Fatal, HandlerFailed, NodeConfig, Request, TaskContext, TaskFailed, Trace
 from gossamer.sim import World
+from mesh.base.span_tree import MISSING, OPEN, SpanRecord, joined
 from mesh.core.control_request import NotSo
 from mesh.extensions.agents.wire import DRAIN
 from mesh.extensions.observe.cli.traces import tree_lines
 from mesh.extensions.observe.tracing.control import ListTraces
 from mesh.extensions.observe.tracing.extension import SPANS
-from mesh.extensions.observe.tracing.tree import MISSING, OPEN, SpanRecord, joined
 from mesh.messaging.content.span_buffer import CHUNK_SPANS, SpanBuffer
 from tests.mesh.extensions.observe.tracing.support import ancestry, trace_of
 from tests.mesh.extensions.tasks.support import Shop, owner_of, result_of, start, submit

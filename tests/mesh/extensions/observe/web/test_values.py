@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.extensions.observe.web.excerpts import excerpt
+from mesh.base.excerpts import excerpt
 from mesh.extensions.observe.web.json_values import as_line, as_text, dumps
 from mesh.extensions.observe.web.typed_values import loads
 

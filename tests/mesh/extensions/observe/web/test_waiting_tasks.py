@@ -6,8 +6,8 @@ import asyncio
 
 from gossamer import Agent, TaskContext
 from gossamer.sim import World
-from mesh.extensions.observe.web.control import Questions
 from mesh.extensions.tasks.control import TaskList, TaskShow
+from mesh.extensions.tasks.page_requests import Questions
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 
 

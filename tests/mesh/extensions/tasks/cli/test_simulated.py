@@ -17,8 +17,8 @@ from mesh.cli.__main__ import run
 from mesh.control import connection
 from mesh.control.errors import Refused
 from mesh.extensions.agents.control import Agents, Call, CallStream
-from mesh.extensions.observe.cli import top
 from mesh.extensions.tasks import control
+from mesh.extensions.tasks.cli import top
 from sim import World
 from tests.mesh.extensions.tasks.support import start
 

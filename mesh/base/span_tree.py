@@ -11,6 +11,7 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 TASK_ID = "gossamer.task.id"
+STATE = "gossamer.task.state"  # the attribute of a task's span that is set when the task has ended
 OPEN = "gossamer.open"
 MISSING = "(missing span)"
 
