@@ -39,6 +39,21 @@ async def main():
 
 asyncio.run(main())
 """
+OBSERVED = """
+import asyncio, msgspec
+import mesh.extensions.observe.web.server
+from gossamer import Node
+from mesh.control.requests import decode
+from mesh.core.extension import Extension
+
+async def main():
+    async with Node("ann", secret="a secret for tests", listen="127.0.0.1:0", discovery=False) as node:
+        for name in ("readiness", "findings", "topology", "spaces", "traces", "metrics-history", "metrics"):
+            await decode(msgspec.msgpack.encode({"do": name}), Extension.control_of(node)).answer(node)
+            print(name)
+
+asyncio.run(main())
+"""
 NAMES_THAT_ARE_LEFT = """
 import pickle, pydoc
 import gossamer.sim, mesh
@@ -117,24 +132,6 @@ def test_the_lists_of_public_names_have_those_of_the_core(core):
     names = output_of(NAMES_THAT_ARE_LEFT, core).split()
     assert {"Node", "Space", "World"} <= {*names}
     assert not {"Agent", "TaskFailed", "survives"} & {*names}
-
-
-OBSERVED = """
-import msgspec
-import mesh.extensions.observe.web.server
-from mesh.control.requests import decode
-from mesh.core.extension import Extension
-from sim import World
-
-async def ask(node):
-    for name in ("readiness", "findings", "topology", "spaces", "traces", "metrics"):
-        await decode(msgspec.msgpack.encode({"do": name}), Extension.control_of(node)).answer(node)
-        print(name)
-
-with World(seed=1) as world:
-    host = world.add_node("a")
-    host.run(ask(host.node))
-"""
 
 
 @pytest.mark.slow

@@ -41,10 +41,9 @@ CORES = (
     "crdt/core/root_errors.py", "crdt/*",
     "transport/base.py", "transport/errors.py", "transport/identity.py", "transport/codec.py", "transport/frame.py",
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
-    "transport/candidates.py", "transport/halfopen.py", "transport/repeated_refusals.py", "transport/dial_attempts.py",
     "transport/address.py", "transport/pairing.py", "transport/discovery/lan_multicast_core.py",
     "transport/discovery/mdns_core.py", "transport/timeouts.py",
-    "transport/link.py", "transport/opening.py", "transport/dialer.py", "transport/reconnect.py",
+    "transport/link.py", "transport/opening.py", "transport/dialing/*",
     "transport/compat.py", "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
@@ -103,8 +102,9 @@ DOORS = (
     "mesh/control/connection.py",  # a command waits for real nodes to meet
     "mesh/extensions/folders/cli/commands.py",  # a command waits for a real node to restart
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
-    "transport/system/*", "transport/system_env/*", "transport/threads.py", "transport/host_names.py", "sim/*",
-    "transport/switch_interval.py", "mesh/core/function_threads.py",
+    "transport/system/*", "transport/system_env/*",
+    "transport/runtime/threads.py", "transport/network/host_names.py", "sim/*",
+    "transport/runtime/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/atomic_blocks.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
     "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread

@@ -35,6 +35,13 @@ def test_old_name_is_the_same_module(old, new):
     assert [str(each.message) for each in told if each.category is DeprecationWarning] == [f"{old} is now {new}"]
 
 
+@pytest.mark.parametrize("package", ["transport", "mesh.transport"])
+def test_second_names_in_transport_give_no_warning(package):
+    program = f"from {package}.system import SystemEnv; from {package} import dialer; import mesh\n"
+    program += "assert dialer is mesh.transport.dialing.dialer and SystemEnv is mesh.transport.system_env.SystemEnv"
+    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
+
+
 def test_a_name_that_never_was_is_still_an_error():
     with pytest.raises(ModuleNotFoundError, match=r"sim\.nothing"):
         importlib.import_module("sim.nothing")

@@ -15,9 +15,9 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parent.parent
 PROGRAM = """
-import transport.errors, transport.websocket, gossamer, mesh.transport.websocket
+import transport.errors, transport.address, gossamer, mesh.transport.address
 from gossamer.sim import World
-assert transport.errors.Misuse is gossamer.Misuse and transport.websocket is mesh.transport.websocket
+assert transport.errors.Misuse is gossamer.Misuse and transport.address is mesh.transport.address
 with World() as world:
     world.spawn(1)
 print(transport.__file__, transport.errors.__file__, sep="\\n")

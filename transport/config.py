@@ -1,4 +1,4 @@
-"""Settings of dialling and accepting (``dialer.py``, ``reconnect.py``)."""
+"""Settings of dialling and accepting (``dialing/``)."""
 
 from __future__ import annotations
 

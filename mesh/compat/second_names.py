@@ -19,6 +19,8 @@ class _Finder:
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name == "mesh.transport":  # a source tree without the symbolic link
             return spec_from_file_location(name, TRANSPORT)
+        if name == "mesh.transport.dialer":
+            return alias_spec(name, "mesh.transport.dialing.dialer", warns=False)
         if name == "sim.pytest_plugin":  # as projects write it in ``pytest_plugins``
             return alias_spec(name, "gossamer.pytest_plugin", warns=False)
         # Unlike a program's own package ``transport``, ours has no path.
@@ -29,7 +31,15 @@ class _Finder:
         return None
 
 
+def _from_system_env(name: str) -> object:
+    """Programs may also import the real ``Env`` from ``transport.system``."""
+    if name in ("LoopThread", "SystemEnv", "CLOSE_S", "HELPED_BYTES", "OFFLOADS_MAX", "THREAD_END_S"):
+        return getattr(import_module("mesh.transport.system_env"), name)
+    raise AttributeError(f"module 'mesh.transport.system' has no attribute {name!r}")
+
+
 sys.meta_path.append(_Finder())
+vars(import_module("mesh.transport.system"))["__getattr__"] = _from_system_env
 
 
 def alias_transport() -> None:

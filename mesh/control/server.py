@@ -17,7 +17,7 @@ from mesh.control.responder import Responder
 from mesh.control.session import Channel, Kind, Session, pack, unpack
 from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from mesh.core.node import CoreNode
-from mesh.transport.process_forks import hold
+from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system.files import remove
 from mesh.transport.system.local_server import serve_locally
 from mesh.transport.system.local_socket import LocalListener, spare_folder

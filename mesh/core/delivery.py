@@ -38,7 +38,7 @@ from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.spaces import Spaces
 from mesh.transport.base import SECOND, Env, Lane, Storage
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.trust.policy import request_need

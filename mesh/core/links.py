@@ -20,7 +20,7 @@ from mesh.core.second_process import SecondProcesses
 from mesh.protocol import effects as do
 from mesh.protocol.facts import MemberDown, PeerMisbehaved, PeerRefused
 from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.errors import KeyCopied, WrongVersion
 from mesh.transport.identity import NodeId
 from mesh.transport.link import EstablishedLink

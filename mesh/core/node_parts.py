@@ -18,7 +18,7 @@ from mesh.protocol.joining import Joining
 from mesh.protocol.stack import Stack
 from mesh.state.spaces import Spaces
 from mesh.transport.base import Env, Storage
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 

@@ -37,8 +37,8 @@ from mesh.state.replica.model.stored_blocks import KEPT, BlockDamaged, StoredBlo
 from mesh.state.replica.repair import losses
 from mesh.state.unfinished_fetches import load_unfinished
 from mesh.transport.base import Records, Storage, StorageFault
-from mesh.transport.file_spool import FileSpool
 from mesh.transport.frame import parse_stub
+from mesh.transport.runtime.file_spool import FileSpool
 from mesh.trust.statements import is_own_space
 
 

@@ -30,7 +30,7 @@ GOSSAMER = """
 import os, socket, sys
 socket.gethostname = lambda: os.path.basename(os.getcwd())
 from mesh.transport import system
-from mesh.transport.conduit import WebSocketConduit
+from mesh.transport.network.conduit import WebSocketConduit
 uptime_s, send = system.uptime_s, WebSocketConduit.send
 system.uptime_s = lambda: uptime_s() + 600 * os.path.exists("slept")
 def recording_send(conduit, message):

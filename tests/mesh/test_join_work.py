@@ -24,7 +24,7 @@ from tests import inside
 from tests.box import MESH, QuickSuite
 from tests.fake_env import FakeEnv
 from tests.mesh.test_firewalls import sell
-from tests.transport.scouting import announcement
+from tests.transport.discovery import announcement
 from tests.transport.town import Net, Node
 
 OTHERS = [Identity(bytes([number]) * 32, QuickSuite()) for number in range(1, 200)]

@@ -35,7 +35,7 @@ async def test_a_proxy_with_its_own_certificate(caplog):
 
 
 async def test_a_server_that_does_not_know_the_path_of_a_link(monkeypatch):
-    monkeypatch.setattr("mesh.transport.websocket.PATH", "/unknown")
+    monkeypatch.setattr("mesh.transport.network.websocket.PATH", "/unknown")
     async with Node(**LOCAL) as server, Node(bootstrap=f"wss://{server.addresses[0]}/mesh", **LOCAL) as node:
         assert REMEDY in await cause_of_being_alone(node)
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 from mesh.transport.base import SECOND, Conduit, DialFailed
-from mesh.transport.listener import WebSocketListener
-from mesh.transport.websocket import WebSocketTransport
+from mesh.transport.network.listener import WebSocketListener
+from mesh.transport.network.websocket import WebSocketTransport
 
 WAIT_S = 60.0  # what has not come after a minute never will
 

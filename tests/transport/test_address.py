@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from mesh.transport.address import is_loopback, is_public, join_address, read_address, read_addresses, split_address
 from mesh.transport.base import Hint
 from mesh.transport.discovery import Bootstrap
-from mesh.transport.interfaces import INTERFACES_MAX, Interface, reachable_hosts, system_interfaces, usable
-from tests.transport.scouting import announcement, identity
+from mesh.transport.network.interfaces import INTERFACES_MAX, Interface, reachable_hosts, system_interfaces, usable
+from tests.transport.discovery import announcement, identity
 
 HOSTS = st.one_of(
     st.ip_addresses().map(str),

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from mesh.transport.base import SECOND
-from mesh.transport.certificate import server_context
-from mesh.transport.websocket import WebSocketTransport
+from mesh.transport.network.certificate import server_context
+from mesh.transport.network.websocket import WebSocketTransport
 from tests import inside
 
 TRIES = 48

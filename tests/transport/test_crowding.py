@@ -118,7 +118,7 @@ def test_at_most_sixteen_dials_and_wishes_go_first() -> None:
 
 
 def test_links_for_the_overlay_have_a_limit_too(monkeypatch) -> None:
-    monkeypatch.setattr("mesh.transport.dialer.OVERLAY_LINKS_EXTRA", 3)
+    monkeypatch.setattr("mesh.transport.dialing.dialer.OVERLAY_LINKS_EXTRA", 3)
     net = Net(config=DialerConfig(open_links_max=2))
     hub = Node(net, "hub")
     for number in range(8):

@@ -5,8 +5,8 @@ import gc
 import pytest
 
 from mesh import Node, NodeConfig
-from mesh.transport import switch_interval
-from mesh.transport.switch_interval import TUNING
+from mesh.transport.runtime import switch_interval
+from mesh.transport.runtime.switch_interval import TUNING
 
 USUAL = (100, 2, 3)
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from mesh import Node
-from mesh.transport.host_names import THREADS_MAX, HostAddress, HostResolver
+from mesh.transport.network.host_names import THREADS_MAX, HostAddress, HostResolver
 from tests.transport.sockets import WAIT_S
 
 LOOPBACK = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))]

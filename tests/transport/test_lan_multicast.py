@@ -26,11 +26,11 @@ from mesh.transport.discovery.lan_multicast_core import (
     SendAnswer,
 )
 from mesh.transport.identity import NodeId
-from mesh.transport.interfaces import Interface
+from mesh.transport.network.interfaces import Interface
 from mesh.transport.system.network import membership_v4
 from tests import inside
 from tests.fake_env import FakeEnv
-from tests.transport.scouting import announcement, identity, in_namespace
+from tests.transport.discovery import announcement, identity, in_namespace
 
 VETH = "ip link add e0 type veth peer name e1; ip addr add 10.9.0.1/24 dev e0; ip link set e0 up; ip link set e1 up"
 TWO_NETWORKS = (

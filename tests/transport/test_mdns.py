@@ -17,8 +17,8 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.discovery.mdns import MulticastDns
 from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
 from mesh.transport.discovery.mdns_records import INSTANCES_MAX, MdnsServices, OwnRecords, decode, question
-from mesh.transport.interfaces import Interface
-from tests.transport.scouting import announcement, env, eventually, in_namespace
+from mesh.transport.network.interfaces import Interface
+from tests.transport.discovery import announcement, env, eventually, in_namespace
 from tests.transport.sockets import WAIT_S
 from tests.transport.test_lan_multicast import TWO_NETWORKS
 

@@ -11,7 +11,7 @@ import pytest
 
 from mesh.transport.base import SECOND, Conduit, DialFailed, Hint, Lane, Listener
 from mesh.transport.config import DialerConfig
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.mesh_keys import admission
@@ -193,7 +193,7 @@ async def test_half_open_connections_keep_nobody_out(nodes: list[Node]) -> None:
 
 
 async def test_established_links_do_not_count_against_the_limit_of_the_listener(nodes: list[Node], monkeypatch) -> None:
-    monkeypatch.setattr("mesh.transport.listener.CONDUITS_MAX", 2)
+    monkeypatch.setattr("mesh.transport.network.listener.CONDUITS_MAX", 2)
     hub, _ = nodes
     for number in range(3, 9):
         nodes.append(caller := await Node(number).start())

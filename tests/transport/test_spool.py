@@ -11,8 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.transport import file_spool, spool
-from mesh.transport.file_spool import MEMORY_BYTES_MAX, FileSpool
+from mesh.transport import spool
+from mesh.transport.runtime import file_spool
+from mesh.transport.runtime.file_spool import MEMORY_BYTES_MAX, FileSpool
 from tests.transport.sockets import WAIT_S
 
 some_parts = st.lists(st.binary(max_size=40))

@@ -7,7 +7,7 @@ import pytest
 from mesh.state.disk.memory import open_storage
 from mesh.transport.base import Thread
 from mesh.transport.offload import offloaded
-from mesh.transport.switch_interval import SWITCH_S, TUNING
+from mesh.transport.runtime.switch_interval import SWITCH_S, TUNING
 from mesh.transport.system_env import SystemEnv
 
 

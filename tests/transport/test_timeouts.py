@@ -9,7 +9,7 @@ import pytest
 
 from mesh.transport.base import SECOND, DialFailed, DialFault
 from mesh.transport.memory import MemoryNetwork
-from mesh.transport.websocket import WebSocketTransport
+from mesh.transport.network.websocket import WebSocketTransport
 from tests.transport.town import Net, Node
 
 

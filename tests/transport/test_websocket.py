@@ -13,8 +13,8 @@ import sys
 import pytest
 
 from mesh.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed
-from mesh.transport.certificate import client_context
-from mesh.transport.conduit import WebSocketConduit
+from mesh.transport.network.certificate import client_context
+from mesh.transport.network.conduit import WebSocketConduit
 from tests import inside
 from tests.transport.sockets import WAIT_S, End, Net, Proxy
 

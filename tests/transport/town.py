@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mesh.transport.base import MILLISECOND
 from mesh.transport.config import DialerConfig
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.memory import MemoryNetwork, MemoryTransport

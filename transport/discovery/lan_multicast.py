@@ -17,7 +17,7 @@ from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer
 from ..discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, NodeFound, SendAnswer
 from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
 from ..identity import NodeId
-from ..interfaces import Interface, Interfaces, system_interfaces
+from ..network.interfaces import Interface, Interfaces, system_interfaces
 
 PORT = 17471
 GATHER_NS = 2 * MILLISECOND  # addresses of a node that arrive within this time form one hint

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..base import SECOND, Announcement, Env, Hint, Timer
-from ..interfaces import Interface, Interfaces, system_interfaces
+from ..network.interfaces import Interface, Interfaces, system_interfaces
 from ..offload import offloaded
 from .mdns_core import ROUND_NS
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from ..address import join_address
 from ..base import PAIRING_TAG, Announcement, Env, Hint, Timer
 from ..identity import NodeId
-from ..interfaces import Interface
+from ..network.interfaces import Interface
 from . import mdns_records
 from .mdns_core import MdnsCore, MdnsMessage
 from .mdns_records import MdnsService, MdnsServices, OwnRecords

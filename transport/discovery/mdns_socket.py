@@ -13,8 +13,8 @@ import struct
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ..interfaces import Interface
-from ..process_forks import hold
+from ..network.interfaces import Interface
+from ..runtime.process_forks import hold
 from ..system.network import bind_to_group, ignore_unreachable, membership_v4, share_port
 
 PORT = 5353

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -100,10 +100,3 @@ def result_of(future: Future[T]) -> T:
             with suppress(TimeoutError):
                 future.exception(INTERRUPT_POLL_S)
     return future.result()
-
-
-def __getattr__(name: str) -> Any:
-    """Programs may also import the real ``Env`` from here."""
-    if name in ("LoopThread", "SystemEnv", "CLOSE_S", "HELPED_BYTES", "OFFLOADS_MAX", "THREAD_END_S"):
-        return getattr(importlib.import_module("..system_env", __name__), name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

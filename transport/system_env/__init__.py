@@ -20,21 +20,21 @@ from random import Random
 from typing import Any, TypeVar
 
 from ..base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport, Usage
-from ..deadlines import Deadlines
 from ..errors import Forked, KeyFileUnsafe, Misuse
-from ..file_spool import FileSpool
 from ..identity import ED25519, KEY_BYTES, Suite
-from ..interfaces import Interfaces, system_interfaces
 from ..keyfile import KEY_FILE, load_or_create_seed
-from ..process_forks import let_go
+from ..network.interfaces import Interfaces, system_interfaces
+from ..runtime.deadlines import Deadlines
+from ..runtime.file_spool import FileSpool
+from ..runtime.process_forks import let_go
+from ..runtime.switch_interval import TUNING
+from ..runtime.threads import WorkerThread
+from ..runtime.worker_process import WorkerProcess
 from ..spool import Spool, Spools
-from ..switch_interval import TUNING
 from ..system import at_fork, memory_bytes, result_of
 from ..system.machine_ids import machine_ids
 from ..system.program_end import LastingExecutor, at_program_end
 from ..tasks import start_later
-from ..threads import WorkerThread
-from ..worker_process import WorkerProcess
 
 __all__ = ["LoopThread", "SystemEnv"]
 
@@ -143,7 +143,7 @@ class SystemEnv:
         interfaces: Interfaces | None = None,
         tune_interpreter: bool = False,
     ) -> None:
-        from ..websocket import WebSocketTransport  # 150 ms of aiohttp, which ``--help`` must not pay
+        from ..network.websocket import WebSocketTransport  # 150 ms of aiohttp, which ``--help`` must not pay
 
         self.suite: Suite = ED25519
         self.interfaces = interfaces or system_interfaces

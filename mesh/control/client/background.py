@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from mesh.base.simulated_process import SIMULATED
-from mesh.transport.process_forks import keep
+from mesh.transport.runtime.process_forks import keep
 from mesh.transport.system import at_fork
 from mesh.transport.system_env import LoopThread
 

@@ -28,7 +28,7 @@ from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.mesh_keys import admission, spelled
 from mesh.transport.offload import offloaded
-from mesh.transport.process_forks import keep
+from mesh.transport.runtime.process_forks import keep
 from mesh.transport.system_env import SystemEnv
 from mesh.transport.tasks import start_later
 from mesh.transport.upkeep import Upkeep

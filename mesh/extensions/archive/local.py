@@ -19,7 +19,7 @@ from mesh.extensions.archive.items import BIRTH_CHARS, Item, events_of, row_of
 from mesh.extensions.archive.sqlite_file import connect, has_table, transaction
 from mesh.extensions.archive.wire import FILE
 from mesh.extensions.connections.worker import Worker
-from mesh.transport.process_forks import keep
+from mesh.transport.runtime.process_forks import keep
 
 T = TypeVar("T")
 

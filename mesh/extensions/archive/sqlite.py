@@ -16,7 +16,7 @@ from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
 from mesh.extensions.archive.sql import Statements, parameters
 from mesh.extensions.archive.sqlite_file import connect, has_table, transaction
 from mesh.extensions.connections.worker import Worker
-from mesh.transport.process_forks import keep
+from mesh.transport.runtime.process_forks import keep
 
 PRUNE_ROWS = 5000  # in one transaction, for which other writers wait
 

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from mesh.extensions.http.tls import Tls
 from mesh.transport.address import ALL_INTERFACES, join_address, split_address
-from mesh.transport.process_forks import hold
+from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system.network import keep_accepting
 
 IDLE_S = 75.0  # a connection without a request is closed after this long

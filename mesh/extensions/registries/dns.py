@@ -12,7 +12,7 @@ from mesh.base.urls.url import Url
 from mesh.extensions.connections.drivers import load
 from mesh.extensions.registries.registry import Registry, RegistryEntry
 from mesh.transport.address import DEFAULT_PORT, join_address
-from mesh.transport.host_names import NAMES
+from mesh.transport.network.host_names import NAMES
 
 DNS_PORT = 53
 FORM = "Write dns://NAME:PORT, and to ask a server of your choice add ?server=IP:PORT"

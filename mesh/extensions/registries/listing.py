@@ -10,7 +10,7 @@ from itertools import islice
 from mesh.extensions.registries.registry import ENTRIES_MAX, RegistryEntry
 from mesh.transport.address import split_address
 from mesh.transport.base import Hint
-from mesh.transport.candidates import ADDRESSES_MAX
+from mesh.transport.dialing.candidates import ADDRESSES_MAX
 from mesh.transport.identity import NodeId
 
 SOURCE = "registry"

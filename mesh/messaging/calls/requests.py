@@ -21,9 +21,9 @@ from mesh.messaging.routing.link_losses import NOTICE
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.codec import decode_value
-from mesh.transport.deadlines import timeout_of
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
+from mesh.transport.runtime.deadlines import timeout_of
 
 # The *budget* of a request is its timeout as it is sent to the handler. A request without a timeout gets this one.
 BUDGET_MS_MAX = 7 * 24 * 3600 * 1000

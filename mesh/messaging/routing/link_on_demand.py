@@ -18,7 +18,7 @@ from mesh.base.wire import encode
 from mesh.protocol.effects import CloseLink, Send
 from mesh.protocol.link_cache import TICK_NS, LinkCache
 from mesh.transport.base import SECOND, Env, Lane, Timer
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 

@@ -25,7 +25,7 @@ from mesh.messaging.routing.relay import Relay, Repaired
 from mesh.messaging.routing.retransmission import Retransmission
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink

@@ -13,7 +13,7 @@ import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from mesh.transport.process_forks import keep
+from mesh.transport.runtime.process_forks import keep
 from mesh.transport.system.private_files import create_private, make_private_folder
 
 if TYPE_CHECKING:

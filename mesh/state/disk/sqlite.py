@@ -33,7 +33,7 @@ from mesh.state.disk.space_budget import SpaceBudget, pragma
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, KEY, SHRINKABLE, VALUE, checksum, create_table, tables_in
 from mesh.state.disk.volume import CACHE, DiskSpace, UncheckedDamage, VolumeFull
 from mesh.transport.base import KeyRange, Put, StorageFault, StorageInUse
-from mesh.transport.process_forks import hold, keep
+from mesh.transport.runtime.process_forks import hold, keep
 from mesh.transport.system import files
 from mesh.transport.system.private_files import create_private, make_private, make_private_folder, protect_sqlite_log
 

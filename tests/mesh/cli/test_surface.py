@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from mesh.cli.process.up import surface
-from mesh.transport.certificate import client_context, server_context
+from mesh.transport.network.certificate import client_context, server_context
 
 TRIES = 9
 ANSWER_S = 0.3  # in some turns, no answer is on its way

@@ -247,7 +247,7 @@ async def test_an_import_beyond_the_spool_writes_nothing(capsys: Capture, monkey
 
 
 async def test_an_import_is_read_back_from_a_spool_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.transport.file_spool.MEMORY_BYTES_MAX", 0)
+    monkeypatch.setattr("mesh.transport.runtime.file_spool.MEMORY_BYTES_MAX", 0)
     monkeypatch.setattr("mesh.cli.input.table_upload.PART_BYTES", 1)
     async with serving() as node:
         assert await load(SAVED, "--id", "no") == 0

@@ -24,7 +24,7 @@ from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.spooled_logs import SpooledLogs
 from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
-from mesh.transport.worker_process import WorkerProcess
+from mesh.transport.runtime.worker_process import WorkerProcess
 from tests import inside
 from tests.mesh.state.bench import MESH, Peer, Table, forged, slot_of, write
 

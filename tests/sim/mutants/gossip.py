@@ -20,7 +20,7 @@ from mesh.protocol.roster import Roster
 from mesh.protocol.stack import Stack
 from mesh.protocol.swim import Swim
 from mesh.transport.base import SECOND
-from mesh.transport.dialer import Dialer
+from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.errors import PeerFault
 from mesh.transport.lanes import Lanes
 from tests.sim.mutants.mutant import mutant

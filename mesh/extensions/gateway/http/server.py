@@ -16,7 +16,7 @@ from mesh.extensions.gateway.base.stopping import OPEN_S
 from mesh.extensions.http.request_checks import App
 from mesh.extensions.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
-from mesh.transport.process_forks import hold
+from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system.network import allow_restart, keep_accepting
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped

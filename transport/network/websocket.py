@@ -2,7 +2,7 @@
 
 This layer does not authenticate the peer. The handshake inside does (``transport.handshake``), and signs the hash of
 the server's certificate. An unknown client can use only bounded time and memory before its socket is closed:
-``transport.connection_limits`` has the limits before the upgrade, and ``transport.listener`` those of the upgrade.
+``connection_limits`` has the limits before the upgrade, and ``listener`` those of the upgrade.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from .address import ALL_INTERFACES, split_address
+from ..address import ALL_INTERFACES, split_address
+from ..base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
+from ..errors import NO_NODE, UNKNOWN_NAME
+from ..runtime.process_forks import hold
+from ..system.network import close_quietly
+from ..tasks import start_later
+from ..timeouts import Countdown
 from .aiohttp_internals import Connector, transport_of
-from .base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
 from .certificate import binding_of, client_context, server_context
 from .conduit import CLOSE_S, WebSocketConduit, printable
-from .errors import NO_NODE, UNKNOWN_NAME
 from .host_names import NAMES, HostResolver
 from .interfaces import Interfaces, system_interfaces
 from .listener import PATH, WebSocketListener
-from .process_forks import hold
 from .sockets import open_listeners, tune_socket
-from .system.network import close_quietly
-from .tasks import start_later
-from .timeouts import Countdown
 
 _SOCKETS: ContextVar[list[socket.socket]] = ContextVar("gossamer.dial_sockets")  # that the current dial has created
 

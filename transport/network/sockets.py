@@ -8,9 +8,9 @@ import errno
 import socket
 from collections.abc import Sequence
 
+from ..runtime.process_forks import hold
+from ..system.network import allow_restart
 from .host_names import NAMES, HostAddress, HostResolver
-from .process_forks import hold
-from .system.network import allow_restart
 
 BACKLOG = 256  # connections that wait in the kernel to be accepted
 UNSENT_BYTES = 256 << 10  # in the kernel's send queue: enough to fill a LAN, but little for a control frame to wait for

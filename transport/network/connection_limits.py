@@ -20,11 +20,11 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from .process_forks import hold
+from ..runtime.process_forks import hold
+from ..system.network import close_quietly
+from ..tasks import start_later
+from ..timeouts import FACTOR_MAX, Countdown, GrowingTimeouts
 from .sockets import abort, tune_socket
-from .system.network import close_quietly
-from .tasks import start_later
-from .timeouts import FACTOR_MAX, Countdown, GrowingTimeouts
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
 SILENT_MAX = 256  # sockets without a ClientHello; each costs a descriptor and a task

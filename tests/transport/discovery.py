@@ -19,7 +19,7 @@ from mesh.transport.base import Announcement, DialFailed, Hint
 from mesh.transport.discovery.lan_multicast import LanMulticast
 from mesh.transport.discovery.mdns import MulticastDns
 from mesh.transport.identity import ED25519, Identity, verify
-from mesh.transport.interfaces import Interface, system_interfaces
+from mesh.transport.network.interfaces import Interface, system_interfaces
 from mesh.transport.system_env import SystemEnv
 from tests.transport.sockets import WAIT_S
 
@@ -46,7 +46,7 @@ def in_namespace(story: str, setup: str = "", loop: str = "asyncio") -> None:
     """Run ``story`` of this module in a namespace of its own, where only lo is up. Fails as the story does."""
     if sys.platform != "linux" or os.geteuid() != 0:
         pytest.skip("needs root on Linux, for a network namespace")
-    command = f"ip link set lo up; {setup or ':'}; exec {sys.executable} -m tests.transport.scouting {story} {loop}"
+    command = f"ip link set lo up; {setup or ':'}; exec {sys.executable} -m tests.transport.discovery {story} {loop}"
     ended = subprocess.run(["unshare", "-n", "sh", "-ec", command], capture_output=True, text=True, timeout=100)
     if "Operation not permitted" in ended.stderr and "unshare" in ended.stderr:
         pytest.skip("this container may not make network namespaces")

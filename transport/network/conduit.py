@@ -17,11 +17,11 @@ from weakref import WeakKeyDictionary
 
 from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSCloseCode, WSMessage, WSMsgType
 
-from .address import is_public
+from ..address import is_public
+from ..base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX
+from ..tasks import start_later
 from .aiohttp_internals import send_now
-from .base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX
 from .sockets import abort
-from .tasks import start_later
 
 if TYPE_CHECKING:
     from aiohttp.web import WebSocketResponse

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from .system import at_fork
+from ..system import at_fork
 
 THREADS_MAX = 2  # so that one silent server does not hold up the names that another one knows
 ASKED_MAX = 256  # queued lookups, which is more than a node dials at once

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from .address import host_of
-from .identity import NodeId
-from .opening import Refusal
+from ..address import host_of
+from ..identity import NodeId
+from ..opening import Refusal
 
 SILENT = ("declined", "closed")  # these occur in normal operation, so they are counted but never reported
 LINES_PER_HOST_MAX = 16  # a host can claim any number of keys, so a limit for each key alone would bound nothing

@@ -15,14 +15,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .backoff import FULL_JITTER, pause_after
-from .base import MILLISECOND, SECOND, Env, Timer
+from ..backoff import FULL_JITTER, pause_after
+from ..base import MILLISECOND, SECOND, Env, Timer
+from ..config import DialerConfig
+from ..identity import NodeId
+from ..timeouts import Countdown
+from ..upkeep import UpkeepCall
 from .candidates import Candidate, CandidateTable, Key
-from .config import DialerConfig
 from .dial_attempts import DialRounds
-from .identity import NodeId
-from .timeouts import Countdown
-from .upkeep import UpkeepCall
 
 # The delay of a mere hint while all dial slots are busy. When a large mesh starts, most of the hinted nodes are known
 # members by then, and need no dial.

@@ -20,9 +20,9 @@ from aiohttp.web_response import Response, StreamResponse
 from aiohttp.web_server import Server
 from aiohttp.web_ws import WebSocketResponse
 
-from .address import is_loopback, join_address
+from ..address import is_loopback, join_address
+from ..base import MESSAGE_BYTES_MAX
 from .aiohttp_internals import has_paused_reading
-from .base import MESSAGE_BYTES_MAX
 from .conduit import CLOSE_S, WebSocketConduit
 from .connection_limits import UPGRADE_S, Acceptor
 from .interfaces import Interface, Interfaces, reachable_hosts

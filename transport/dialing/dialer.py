@@ -19,20 +19,20 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
-from .address import host_of
-from .base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint
+from ..address import host_of
+from ..base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint
+from ..config import DialerConfig
+from ..errors import HandshakeCut, HandshakeTimeout, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
+from ..handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven, refused
+from ..identity import Identity, Mesh, NodeId
+from ..link import EstablishedLink, Traffic, ignore
+from ..opening import KeyCheck, Opening, Refusal, assume_unused
+from ..timeouts import GrowingTimeouts
 from .candidates import Candidate, CandidateTable
-from .config import DialerConfig
 from .dial_attempts import DialAttempt, DialRound, DialRounds
-from .errors import HandshakeCut, HandshakeTimeout, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
 from .halfopen import HalfOpen
-from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven, refused
-from .identity import Identity, Mesh, NodeId
-from .link import EstablishedLink, Traffic, ignore
-from .opening import KeyCheck, Opening, Refusal, assume_unused
 from .reconnect import LIVE, DialSchedule
 from .repeated_refusals import RefusalFilter
-from .timeouts import GrowingTimeouts
 
 OVERLAY_LINKS_EXTRA = 96  # accepted beyond ``open_links_max``, so that links on demand cannot lock the overlay out
 

@@ -1,0 +1,1 @@
+"""Decides which peers to dial and accept, and when. It does no I/O. Begin with ``dialer``."""

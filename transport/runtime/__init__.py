@@ -1,0 +1,1 @@
+"""The timers, threads, processes and temporary files behind the real ``Env``."""
