@@ -179,7 +179,7 @@ def test_the_command_line_runs_lists_and_replays(tmp_path: Path) -> None:
 
 def test_names_are_found_or_the_error_says_what_there_is() -> None:
     assert find(f"{STORIES}::test_holds").name == "holds"
-    with pytest.raises(UnknownScenario, match="passes"):
+    with pytest.raises(UnknownScenario, match="holds"):
         find(f"{STORIES}::nothing")
     with pytest.raises(UnknownScenario):
         find("missing.py")

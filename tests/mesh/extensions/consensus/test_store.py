@@ -140,7 +140,7 @@ def test_large_values_come_in_results_that_fit_into_a_message() -> None:
         voter.write(Put(key, bytes(TRANSACTION_BYTES_MAX - 2)))
     assert (len(voter.read().entries), voter.read().has_more) == (1, True)
     assert [(changes := voter.watch(after)) and changes.revision for after in (1, 2, 6)] == [2, 3, None]
-    with pytest.raises(ValueError, match=r"reads.*most"):
+    with pytest.raises(ValueError, match=r"read at most"):
         voter.write(Delete(b"c"), Get(b"a"), Get(b"b"))
 
 

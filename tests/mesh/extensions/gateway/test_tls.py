@@ -143,7 +143,7 @@ async def test_tokens_over_tls_need_no_certificate(nodes: Any, authority: Author
         assert (await http.post(gateway.url, json={})).status_code == 401
     with pytest.raises(ValueError, match="cannot be combined"):
         MCPGateway(nodes[1], tls=Tls(authority.sign("server"), clients=authority.path), no_auth=True)
-    with pytest.raises(ValueError, match=r"certificates.*clients"):
+    with pytest.raises(ValueError, match=r"client certificates"):
         MCPGateway(nodes[1], "0.0.0.0:0", tls=tls)
 
 

@@ -125,7 +125,7 @@ def test_a_waiting_task_gives_its_reason_and_refuses_another_type(world: World) 
     world.run_until(lambda: task.reason == "it waits for the signal 'shipped'")
     with pytest.raises(UnfitValue, match="another type"):
         world.run(task.signal("shipped", "seven"))
-    with pytest.raises(ValueError, match=r"name.*signal"):
+    with pytest.raises(ValueError, match=r"signal name"):
         world.run(task.signal(""))
 
 
