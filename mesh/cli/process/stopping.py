@@ -58,11 +58,11 @@ def _still_running(loop: asyncio.AbstractEventLoop) -> list[str]:
 
 
 def _function_of(task: asyncio.Task[object]) -> str:
-    """The innermost function outside asyncio that ``task`` waits in."""
+    """The innermost function that ``task`` waits in, outside asyncio and the shared waits."""
     name = task.get_name()
     awaited: object = task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        if not frame.f_globals.get("__name__", "").startswith("asyncio."):
+        if not frame.f_globals.get("__name__", "").startswith(("asyncio.", "mesh.base.waits")):
             name = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
         awaited = getattr(awaited, "cr_await", None)
     return name
