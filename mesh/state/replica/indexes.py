@@ -18,6 +18,7 @@ import msgspec
 from crdt.tables import host
 from mesh.base.callbacks import log
 from mesh.base.state_config import TURN_NS_MAX
+from mesh.base.waits import wait_until
 from mesh.state.base.services import Services
 from mesh.state.disk.fork_gate import GATE
 from mesh.state.disk.index_files import IndexFiles
@@ -58,7 +59,7 @@ class Indexes:
         self._checking: Timer | None = None  # for the next step of a check
         self._rest_multiple = 0  # that check pauses this many times as long as its last step took
         self._is_closed = False
-        self._turned = asyncio.Event()  # wakes ``ready`` after each turn
+        self._turned = asyncio.Event()  # set by each turn of updates, and each step of a check
 
     @property
     def statements(self) -> Statements:
@@ -126,9 +127,7 @@ class Indexes:
         """Let turns run. It also returns if they stop, as after a fault of the disk."""
         if has_work():
             self.wake()
-        while (self._timer is not None or self._is_syncing) and has_work():
-            self._turned.clear()
-            await self._turned.wait()
+        await wait_until(lambda: (self._timer is None and not self._is_syncing) or not has_work(), self._turned)
 
     def _maintained(self) -> list[Index]:
         """The indexes of the large tables, and of those that were large."""
@@ -275,8 +274,7 @@ class Indexes:
         for index in self._in_file():
             index.begin_check()
         self._continue_check(0, 0)
-        while self._checking is not None:
-            await self._services.env.sleep(CHECK_PAUSE_NS / SECOND)
+        await wait_until(lambda: self._checking is None, self._turned)
         if self._mirror is not None and not self._state.doc.is_in_transaction:
             self._mirror.save(self._state.doc)  # or a crash would bring back what was corrected
 
@@ -297,6 +295,7 @@ class Indexes:
         env = self._services.env
         began = env.mono()
         self._checking = None
+        self._turned.set()
         index = next((index for index in self._in_file() if index.has_unchecked), None)
         if index and self._timer is None and not self._is_syncing and not self._state.doc.is_in_transaction:
             with suppress(StorageFault):
