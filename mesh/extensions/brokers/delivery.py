@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
-from contextlib import suppress
 
 from mesh.base.errors import MeshError, StorageFault
+from mesh.base.waits import wait_for_event, wait_until
 from mesh.extensions.brokers.broker import Record
 from mesh.extensions.brokers.ends import RETRIES
 from mesh.extensions.brokers.errors import Unusable, WorkerLost
@@ -75,7 +75,8 @@ class Delivery:
                 # Other routes have lost calls with the same worker, and would all call it again as soon as it is back.
                 pause_s = rng.uniform(0, RETRY_MAX_S)
             self.report_wait(began, reason)
-            if await is_set_within(flow.stopping, pause_s):
+            await wait_for_event(flow.stopping, pause_s)
+            if flow.stopping.is_set():
                 return None
 
     def report_wait(self, began: float, reason: str) -> None:
@@ -88,9 +89,8 @@ class Delivery:
     ) -> Sequence[Publication] | None:
         """A worker that ends fails all its calls. Only an attempt that ``is_alone`` shows which was at fault."""
         async with self._turn:
-            while is_alone and self._running:
-                self._idle.clear()
-                await self._idle.wait()
+            if is_alone:
+                await wait_until(lambda: not self._running, self._idle)
             if not is_assigned(records[0]):
                 return None
             if is_alone:
@@ -102,10 +102,3 @@ class Delivery:
             self._running -= 1
             if not self._running:
                 self._idle.set()
-
-
-async def is_set_within(event: asyncio.Event, timeout_s: float) -> bool:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    return event.is_set()

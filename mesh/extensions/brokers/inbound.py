@@ -17,10 +17,11 @@ from typing import TypeVar
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.error_texts import summary
 from mesh.base.errors import MeshError
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.extensions.brokers.bookmarks import Bookmarks
 from mesh.extensions.brokers.broker import RECEIVE_S, Broker, Record
-from mesh.extensions.brokers.delivery import Delivery, is_set_within
+from mesh.extensions.brokers.delivery import Delivery
 from mesh.extensions.brokers.ends import Ends
 from mesh.extensions.brokers.errors import Unusable
 from mesh.extensions.brokers.flow import Flow
@@ -193,7 +194,7 @@ class _Session:
         while True:
             if not self._is_open() or not self._held.is_low:
                 self._has_space.clear()
-                await is_set_within(self._has_space if flow.joined.is_set() else flow.joined, RECEIVE_S)
+                await wait_for_event(self._has_space if flow.joined.is_set() else flow.joined, RECEIVE_S)
             if self._failure is not None:
                 raise self._failure
             await self._take(self._held.limit if self._is_open() else 0)

@@ -6,10 +6,10 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from mesh.base.adapter_errors import AdapterError
+from mesh.base.waits import wait_for_event
 from mesh.extensions.brokers.broker import RECEIVE_S, Record
 from mesh.extensions.brokers.rabbitmq_bookmarks import StreamPosition
 from mesh.extensions.brokers.read_ahead import is_suspect, size_of
@@ -173,9 +173,7 @@ class QueueConsumer:
     async def _wait_for_one(self) -> None:
         if not self._arrived:
             self._has_news.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RECEIVE_S):
-                    await self._has_news.wait()
+            await wait_for_event(self._has_news, RECEIVE_S)
 
     async def _wait_for_burst(self, limit: int) -> None:
         for _ in range(BURST_LOOKS):

@@ -20,6 +20,7 @@ from redis.exceptions import RedisError, ResponseError
 
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
+from mesh.base.waits import wait_for_event
 from mesh.extensions.brokers import redis_scripts
 from mesh.extensions.brokers.broker import (
     ERROR,
@@ -359,9 +360,7 @@ class RedisChannel(_Redis):
         assert self._listening is not None
         if limit and not self._queued and not self._listening.done():
             self._arrived.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RECEIVE_S):
-                    await self._arrived.wait()
+            await wait_for_event(self._arrived, RECEIVE_S)
         if self._listening.done():
             if not self._queued:
                 self._listening.result()

@@ -13,6 +13,7 @@ from typing import Any, Self
 from mesh.base.durations import to_seconds
 from mesh.base.error_texts import summary
 from mesh.base.errors import AccessDenied
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.extensions.brokers.ends import Ends
 from mesh.extensions.brokers.errors import RouteStopped
@@ -87,11 +88,8 @@ class Route:
 
     async def ready(self, timeout: float | timedelta | None = None) -> None:
         """Return once it has connected to the broker. Raises ``TimeoutError`` and ``RouteStopped``."""
-        try:
-            async with asyncio.timeout(to_seconds(timeout)):
-                await self._flow.ready.wait()
-        except TimeoutError:
-            raise TimeoutError(f"the route {self.name} is not ready: {self.problem or 'no answer yet'}") from None
+        if not await wait_for_event(self._flow.ready, to_seconds(timeout)):
+            raise TimeoutError(f"the route {self.name} is not ready: {self.problem or 'no answer yet'}")
         if not self.is_running:
             raise self._flow.error or RouteStopped(self.name, "it was stopped", "Start it again with node.bridge")
 
@@ -135,9 +133,7 @@ class Route:
             self._table.count(self.name, flow.lag, asdict(flow.counts))
             if namespace := self._table.lost_namespace:
                 flow.fail(f"this node was removed from the namespace {namespace!r}", "Run the route on a node inside")
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S):
-                    await flow.stopping.wait()
+            await wait_for_event(flow.stopping, CHECK_S)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._grace_s):
                 await flow.drain()

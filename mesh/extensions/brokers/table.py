@@ -14,6 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from mesh.base.errors import MeshError
+from mesh.base.waits import wait_until
 from mesh.core.extension import Context, Peer, wait_while
 from mesh.extensions.brokers.errors import RouteStopped
 from mesh.transport.identity import NodeId
@@ -170,8 +171,7 @@ class RouteTable:
         await wait_while(lambda: self._is_early() and not self._ranks(route))
         self.update(route, rank=max([began_ms, *(rank + 1 for rank, _ in self._ranks(route))]))
         until = context.clock() + SPREAD_S
-        while len(context.peers) > 1 and context.clock() < until and self.is_first(route):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+        await wait_until(lambda: len(context.peers) < 2 or context.clock() >= until or not self.is_first(route), LOOK_S)
 
     def is_first(self, route: str) -> bool:
         """Whether this node is the one to run the route."""
