@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from mesh.base.errors import Closed, MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import wait_for_event
 from mesh.compat.format_2 import records as format_2
 from mesh.compat.format_2.records import Question, decode_requests, expiry_of, is_tombstone
 from mesh.compat.format_2.store import RECORDS, TOMBSTONES, Format2Store
@@ -180,9 +181,7 @@ class Importer:
                 has_warned = True
                 log.warning("%d tasks are not imported yet: %s", len(failures), failures[0])
             pause_s = STUCK_S if is_stuck else AGAIN_S
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s if self._jobs else None):
-                    await self._woken.wait()
+            if await wait_for_event(self._woken, pause_s if self._jobs else None):
                 progress_at = self._context.clock()
 
     def _look_at_members(self) -> None:

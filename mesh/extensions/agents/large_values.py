@@ -17,6 +17,7 @@ import msgspec
 from crdt.typed import packing
 from crdt.typed.conversion import Mismatch
 from mesh.base.errors import Busy
+from mesh.base.waits import retry
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Encoded, Request
@@ -111,13 +112,8 @@ async def send_result(node: CoreNode, caller: NodeId, transfer: int, value: Any)
         for each in (transfer, *_chunks(raw)):
             yield each
 
-    while True:
-        try:
-            await node.request(caller, RESULT, items(), timeout=None)
-        except Busy:  # the function has run, so its result waits
-            await asyncio.sleep(AGAIN_S)
-        else:
-            return
+    # The function has run, so its result waits for a busy caller.
+    await retry(lambda: node.request(caller, RESULT, items(), timeout=None), Busy, AGAIN_S)
 
 
 def _chunks(raw: bytes) -> list[bytes]:

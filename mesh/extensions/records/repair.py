@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Any
 
 from mesh.base.errors import MeshError, StorageFault
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.extensions.records.batches import Batches, Job
@@ -176,10 +177,9 @@ class Repair:
         ticks = 0
         try:
             while True:
-                with suppress(TimeoutError), Upkeep(self._due_in):
-                    async with asyncio.timeout(self._pause_s()):
-                        await self._members_changed.wait()
-                    await asyncio.sleep(SETTLE_S)
+                with Upkeep(self._due_in):
+                    if await wait_for_event(self._members_changed, self._pause_s()):
+                        await asyncio.sleep(SETTLE_S)
                 if self._context.heartbeat_clock() - self._ticked_at >= TICK_S - SETTLE_S:
                     ticks += 1
                     await self._tick(wakes_readers=ticks % WAKE_TICKS == 0)

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 
 from mesh import Node
 from mesh.base.errors import NotConfirmed, WritesUndone
 from mesh.base.escaping import escape
+from mesh.base.waits import wait_until
 from mesh.cli.output.printer import EventLines
 from mesh.cli.process.stopping import handle_signals
 from mesh.cli.process.up import start_node, stop_node, surface
@@ -25,7 +24,7 @@ from mesh.extensions.records.extension import RecordsExtension
 
 CREW_S = 600.0  # for the first node of the crew, whose program may load a large model
 MEMBERS_S = 60.0  # for each further stage
-POLL_S = 0.05
+POLL_S = 0.05  # the conditions have no event: other processes and several parts of the node change them
 _REMEDY = "its data is unchanged, and it tries again when the crew starts again"
 
 
@@ -33,7 +32,7 @@ async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None
     """Join the crew without agents, and leave it gracefully. Raises ``ControlError`` if something stays behind."""
     asyncio.get_running_loop().set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)
-    if not await _until(lambda: addresses_of(crew), CREW_S):
+    if not await wait_until(lambda: addresses_of(crew), POLL_S, CREW_S):
         raise ControlError("no running node of the crew can take over this node's data", _REMEDY)
     over = asyncio.Event()
     handle_signals(over.set)
@@ -47,9 +46,11 @@ async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None
     try:
         lines.say("this node is no longer part of the crew, and hands over its tasks, blobs and state")
         # A task moves only with a majority of its keepers, which may all be leaving.
-        await _until(lambda: over.is_set() or _met(node) >= {*staying, *leaving}, MEMBERS_S)
+        await wait_until(lambda: over.is_set() or _met(node) >= {*staying, *leaving}, POLL_S, MEMBERS_S)
         await records.keeper.loaded.wait()
-        await _until(lambda: over.is_set() or not (records.keeper.unverified or records.keeper.doubted), MEMBERS_S)
+        await wait_until(
+            lambda: over.is_set() or not (records.keeper.unverified or records.keeper.doubted), POLL_S, MEMBERS_S
+        )
         is_whole = not over.is_set() and await _is_state_copied(node, staying)
     finally:
         await stop_node(node, options, lines)
@@ -89,12 +90,3 @@ async def _is_state_copied(node: Node, staying: list[str]) -> bool:
         else:
             return False
     return any(each.state == "alive" and each.name in staying for each in node.members())
-
-
-async def _until(holds: Callable[[], object], timeout_s: float) -> bool:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            while not holds():  # noqa: ASYNC110 - other processes and several parts of the node change it
-                await asyncio.sleep(POLL_S)
-            return True
-    return False

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from crdt.typed.hints import type_name
 from mesh.base.errors import Closed, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import retry
 from mesh.core.extension import Context
 from mesh.core.restore_extension import RestoreExtension
 from mesh.extensions.agents.errors import UnexpectedResult
@@ -70,7 +71,6 @@ from mesh.extensions.tasks.journal.status import Outcome, Status
 from mesh.extensions.tasks.journal.submission import Submission
 from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
-from mesh.transport.upkeep import Upkeep
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
@@ -551,13 +551,8 @@ def _start_in_background(work: Coroutine[Any, Any, T], name: str) -> asyncio.Tas
 async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Random) -> T:
     """Return the result of ``work``, which is repeated while keepers are unreachable or an inbox is full."""
     backoff = Backoff(AGAIN_S, AGAIN_MAX_S, rng)
-    while True:
-        try:
-            return await work()
-        except (KeepersUnreachable, SignalsFull) as obstacle:
-            log.info("a task waits for its child: %s", obstacle)
-        with Upkeep():
-            await asyncio.sleep(backoff.next_s())
+    report = partial(log.info, "a task waits for its child: %s")
+    return await retry(work, (KeepersUnreachable, SignalsFull), backoff, on_failure=report, is_upkeep=True)
 
 
 async def _result(attempt: RunningAttempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:

@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import Raw
 
+from mesh.base.waits import retry
 from mesh.extensions.records.clock import SharedClock
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
 from mesh.extensions.tasks.execution.progress import ProgressReports
@@ -17,7 +18,6 @@ from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.scheduling.slots import Slots
 from mesh.extensions.tasks.store.key_settlement import KeySettlement
-from mesh.transport.upkeep import Upkeep
 
 PRELOADED_BYTES_MAX = 64 << 20  # of the results that one task holds in memory for its replay
 AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
@@ -212,17 +212,11 @@ class Ownership:
         preloaded = self._preloaded.pop(bytes(stored), None)
         if preloaded is not None:
             return preloaded
-        while True:
-            try:
-                return await self.journal.load(stored)
-            except UnknownBlob as expired:
-                raise Fatal(
-                    f"a large value of the task has expired, 90 days after it was stored: {expired.blob}"
-                ) from None
-            except KeepersUnreachable:
-                # The function got this value before. An error in its place could send a replay down another branch.
-                with Upkeep():
-                    await asyncio.sleep(AGAIN_S)
+        try:
+            # The function got this value before. An error in its place could send a replay down another branch.
+            return await retry(lambda: self.journal.load(stored), KeepersUnreachable, AGAIN_S, is_upkeep=True)
+        except UnknownBlob as expired:
+            raise Fatal(f"a large value of the task has expired, 90 days after it was stored: {expired.blob}") from None
 
 
 def _wake(future: asyncio.Future[None]) -> None:

@@ -12,6 +12,7 @@ import msgspec
 
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.core.metrics import EMPTY, Fill
 from mesh.core.node import CoreNode
@@ -273,8 +274,7 @@ class Worker:
                 self._offer_received.clear()
                 with suppress(MeshError, TimeoutError):
                     await self._context.request(coordinator, FREE, self._free_slots(), timeout=ANSWER_S)
-                    async with asyncio.timeout(OFFER_S):
-                        await self._offer_received.wait()
+                    await wait_for_event(self._offer_received, OFFER_S)
         finally:
             self._is_announcing = False
 

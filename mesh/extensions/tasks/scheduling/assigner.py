@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterable
-from contextlib import suppress
 from math import inf
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 
 from mesh.base.errors import MeshError, NoHandler
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.directory import Directory
@@ -161,10 +161,9 @@ class Assigner:
     async def run(self) -> None:
         """Assign tasks until this is cancelled."""
         while True:
-            with suppress(TimeoutError), Upkeep(self._due_in):
+            with Upkeep(self._due_in):
                 wait_s = min(CHECK_EVERY_S, self._due_at - self._context.clock())
-                async with asyncio.timeout(wait_s if self._open else None):
-                    await self._wake.wait()
+                await wait_for_event(self._wake, wait_s if self._open else None)
             self._wake.clear()
             # Each change of members costs a pass over all of them, which an idle node of a large mesh saves.
             if len(self._incarnations) > MEMBERS_FEW and not self._records.keeper.store.open:
