@@ -23,6 +23,7 @@ from crdt.types.counter import AMOUNT_MAX, whole
 from mesh.base import placement
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed, MeshError
+from mesh.base.waits import wait_until
 from mesh.core.extension import Context, wait_while
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.core.node import CoreNode
@@ -31,7 +32,7 @@ from mesh.extensions.agents.waiting import without_slot
 from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
 from mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
 from mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
-from mesh.extensions.quotas.reclaim import POLL_S, Reclaimer, covers, until
+from mesh.extensions.quotas.reclaim import POLL_S, Reclaimer, covers
 from mesh.extensions.quotas.reservations import Reservations
 from mesh.extensions.quotas.usage import Usage
 from mesh.extensions.quotas.waiters import Waiters
@@ -459,7 +460,7 @@ class HandOver:
                 clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=SUCCESSOR_S)
                 if not clock:
                     raise TimeoutError
-                await until(lambda: covers(self._space, clock))
+                await wait_until(lambda: covers(self._space, clock), POLL_S)
                 self._settled()
                 await self._context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it
 

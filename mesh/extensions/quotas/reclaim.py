@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from mesh.base.errors import MeshError
+from mesh.base.waits import wait_until
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.quotas.events import QuotaReclaimed
@@ -25,13 +26,7 @@ RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock
 RETRY_S = 1.0  # after an attempt that failed; every attempt writes twice
 STAGGER_S = 1.0  # all members learn of a retirement at once, and one attempt is enough
-POLL_S = 0.01
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Return when ``condition()`` is true; the caller limits the time. A space has no event for its clock."""
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(POLL_S)
+POLL_S = 0.01  # a space has no event for its clock
 
 
 def covers(space: Space, clock: Mapping[str, int]) -> bool:
@@ -124,10 +119,10 @@ class Reclaimer:
         self._ledger.claim(True)
         await self._space.confirm("quorum", timeout=RECLAIM_S)
         await self._read_majority()
-        await until(lambda: not (rivals := self._rivals()) or min(rivals) < actor)
+        await wait_until(lambda: not (rivals := self._rivals()) or min(rivals) < actor, POLL_S)
         if self._rivals():
             self._ledger.claim(False)
-            await until(lambda: not self._rivals())
+            await wait_until(lambda: not self._rivals(), POLL_S)
         elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
             self._ledger.abandon(self._retired(), revoke=True)
             self._ledger.expire(overdue(self._context, self._ledger))
@@ -148,7 +143,7 @@ class Reclaimer:
         clocks = {member: clock for member, clock in zip(asked, answers, strict=True) if clock is not None}
         if not self._context.members.is_majority({self._context.id, *clocks}):
             raise TimeoutError
-        await until(lambda: all(covers(self._space, clock) for clock in clocks.values()))
+        await wait_until(lambda: all(covers(self._space, clock) for clock in clocks.values()), POLL_S)
 
     async def _clock_of(self, member: NodeId, actors: list[str]) -> dict[str, int] | None:
         with suppress(MeshError):

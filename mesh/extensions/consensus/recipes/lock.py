@@ -16,6 +16,7 @@ from mesh.base.blocks import Block, enter_block, open_blocks
 from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import retry
 from mesh.core.interruptions import take
 from mesh.extensions.consensus.base.backend import TIMEOUT_S, Compare, Put, Range, StoredKey, Transaction, refused
 from mesh.extensions.consensus.base.errors import (
@@ -212,19 +213,14 @@ class Lock:
         return max(STEP_MIN_S, deadline - service.clock()) if 0 < self._timeout_s < math.inf else TIMEOUT_S
 
     async def _join(self, service: Service, claim: Claim, deadline: float) -> None:
-        put = self._put(service, claim)
+        transaction = Transaction((Compare(claim.key, "created", 0),), (self._put(service, claim),))
         until = service.clock() + self._step_s(service, deadline)
-        while True:
-            try:
-                timeout = max(STEP_MIN_S, until - service.clock())
-                await service.backend.transact(
-                    Transaction((Compare(claim.key, "created", 0),), (put,)), timeout=timeout
-                )
-                return
-            except OutcomeUnknown:  # repeating it is harmless
-                if service.clock() + STEP_MIN_S >= until:
-                    raise
-            await asyncio.sleep(AGAIN_S)
+        await retry(
+            lambda: service.backend.transact(transaction, timeout=max(STEP_MIN_S, until - service.clock())),
+            OutcomeUnknown,  # repeating it is harmless
+            AGAIN_S,
+            gives_up=lambda: service.clock() + STEP_MIN_S >= until,
+        )
 
     async def _wait(self, service: Service, claim: Claim, deadline: float) -> None:
         while True:
