@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import StorageFault
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.extensions.archive.collector import Collector
@@ -158,11 +159,8 @@ class Archiver:
         self._tasks.append(self._context.spawn(write(), "archive"))
         while not is_done.is_set():
             sent = database.sent
-            try:
-                await asyncio.wait_for(is_done.wait(), LAST_WRITE_S)
-            except TimeoutError:
-                if database.sent == sent:
-                    log.warning(
-                        "%s lacks this node's last rows. Other members or its next run will send them", database.url
-                    )
-                    return
+            if not await wait_for_event(is_done, LAST_WRITE_S) and database.sent == sent:
+                log.warning(
+                    "%s lacks this node's last rows. Other members or its next run will send them", database.url
+                )
+                return

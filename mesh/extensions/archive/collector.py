@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from mesh.base.errors import StorageFault
 from mesh.base.setting_names import how_to_set
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.extensions.archive.interface import valid_time
 from mesh.extensions.archive.items import ArchivedJournal, Item, encode, holders_of, row_id_of
@@ -124,18 +125,13 @@ class Collector:
         """Write batches for as long as the node runs."""
         while True:
             await self._has_work.wait()
-            await self._gather(WRITE_AFTER_S)
+            await wait_for_event(self._has_batch, WRITE_AFTER_S)
             try:
                 await self.flush()
             except StorageFault:
                 await asyncio.sleep(WRITE_AFTER_S)
             if self.on_written is None:
-                await self._gather(WRITE_EVERY_S - WRITE_AFTER_S)
-
-    async def _gather(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._has_batch.wait()
+                await wait_for_event(self._has_batch, WRITE_EVERY_S - WRITE_AFTER_S)
 
     async def flush(self) -> None:
         """Write all that has ended so far. Raises ``StorageFault``; it is then tried again."""

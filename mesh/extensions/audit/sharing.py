@@ -12,6 +12,7 @@ import msgspec
 from msgspec.msgpack import decode, encode
 
 from mesh.base.errors import Closed, MeshError, NoHandler
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context, Peer
 from mesh.extensions.audit.chain import Head, Number, read_entry
 from mesh.extensions.audit.events import AuditLogAltered
@@ -57,9 +58,8 @@ class Sharing:
         retry_s = None
         while True:
             # Without a witness this repeats for as long as the other members are off.
-            with suppress(TimeoutError), Upkeep():
-                async with asyncio.timeout(retry_s):
-                    await self._log.has_grown.wait()
+            with Upkeep():
+                await wait_for_event(self._log.has_grown, retry_s)
             self._log.has_grown.clear()
             if await self.share():
                 backoff.reset()

@@ -9,6 +9,7 @@ from contextlib import suppress
 from itertools import count
 
 from mesh.base.errors import MeshError, StorageFault
+from mesh.base.waits import wait_for_event
 from mesh.extensions.blobs.chunks import Fingerprint, unpack
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
 from mesh.extensions.blobs.lookup import Lookup
@@ -81,9 +82,7 @@ class Scrubber:
         await self._shard.loaded.wait()
         backoff = Backoff(*RETRY_S, self._context.rng("backoff"))
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(backoff.next_s() if self._store.damaged else None):
-                    await self._has_work.wait()
+            if await wait_for_event(self._has_work, backoff.next_s() if self._store.damaged else None):
                 backoff.reset()
             if self._store.damaged:
                 await self._context.wait_for("first member")

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from mesh.base.errors import Closed, MeshError, StorageFault
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.extensions.blobs.batcher import BlobBatcher
 from mesh.extensions.blobs.keeper import Keeper
@@ -126,9 +127,8 @@ class Shard:
         self.loaded.set()
         await self.store.count()
         while True:
-            with suppress(TimeoutError), Upkeep():
-                async with asyncio.timeout(UPKEEP_EVERY_S):
-                    await self._members_changed.wait()
+            with Upkeep():
+                await wait_for_event(self._members_changed, UPKEEP_EVERY_S)
             for _ in range(SETTLING_MAX):
                 if not self._members_changed.is_set():
                     break

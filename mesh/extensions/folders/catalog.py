@@ -13,6 +13,7 @@ from contextlib import aclosing, suppress
 import msgspec
 
 from mesh.base.errors import MeshError, StorageFault
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import CHANGED, HEADS, STORE
@@ -68,9 +69,7 @@ class Catalog:
 
     async def pause(self, seconds: float) -> None:
         """Wait before a retry, but only until a head or a member changes."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.changed.wait()
+        await wait_for_event(self.changed, seconds)
 
     def _wake(self) -> None:
         self.changed.set()

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import MeshError
+from mesh.base.waits import wait_until
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.folders.catalog import ANSWER_S, RETRY_S
 from mesh.extensions.folders.head import Head
@@ -43,12 +44,8 @@ class Runner:
 
     async def outcome(self, stamp: int) -> dict[str, Any] | None:
         """The outcome of that push or a later one, or None if there is none within ``POLL_S``."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(POLL_S):
-                while self._stamp < stamp or not self._has_started:
-                    self._changed.clear()
-                    await self._changed.wait()
-                return {"version": self._version, "error": self._error}
+        if await wait_until(lambda: self._stamp >= stamp and self._has_started, self._changed, POLL_S):
+            return {"version": self._version, "error": self._error}
         return None
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import anyio
 
+from mesh.base.waits import wait_for_event
 from mesh.extensions.mcp.content import MESSAGE_CHARS_MAX
 from mesh.transport.tasks import start_later
 
@@ -51,8 +52,5 @@ class Progress:
         with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # the SDK then cancels the call
             while True:
                 self._reported.clear()
-                try:
-                    async with asyncio.timeout(HEARTBEAT_S):
-                        await self._reported.wait()
-                except TimeoutError:
+                if not await wait_for_event(self._reported, HEARTBEAT_S):
                     await self.report(self.value, "")

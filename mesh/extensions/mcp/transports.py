@@ -22,6 +22,7 @@ from mcp.client.sse import sse_client
 from mcp.client.stdio import stdio_client
 from mcp.client.streamable_http import streamable_http_client
 
+from mesh.base.waits import wait_until
 from mesh.extensions.gateway.backends.http_errors import explain_response
 from mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, SessionLost, cause_of
 from mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
@@ -68,8 +69,7 @@ class Process:
         process = self._process
         if process is None or process.returncode == 0:  # it has only launched the server
             return
-        while process.returncode is None:  # noqa: ASYNC110 - its ``wait`` also waits for the output
-            await asyncio.sleep(EXIT_CHECK_S)
+        await wait_until(lambda: process.returncode is not None, EXIT_CHECK_S)  # ``wait`` also waits for the output
         await asyncio.sleep(LAST_WORDS_S)
         await process.stdout.aclose()
 

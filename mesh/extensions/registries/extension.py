@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from mesh.base.adapter_errors import AdapterError
+from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context, Extension
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.connections.extension import AdaptersExtension
@@ -60,9 +61,7 @@ class Registration:
         """A round is not cancelled: its announcement could arrive after the withdrawal."""
         self._is_stopping.set()
         if self._supervisor.state != "down":
-            with suppress(TimeoutError):
-                async with asyncio.timeout(WITHDRAW_S):
-                    await self._has_ended.wait()
+            await wait_for_event(self._has_ended, WITHDRAW_S)
 
     def close(self) -> None:
         self._task.cancel()
@@ -78,9 +77,7 @@ class Registration:
                 continue
             rounds += 1
             pause_s = pause_after(rounds, FIRST_PAUSE_S, self._ttl_s / 3, self._context.rng("backoff"))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._is_stopping.wait()
+            await wait_for_event(self._is_stopping, pause_s)
         with suppress(AdapterError):
             async with self._supervisor.use() as registry:
                 await registry.withdraw(self._entry())

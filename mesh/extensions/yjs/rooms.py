@@ -15,6 +15,7 @@ from pycrdt import Doc
 from crdt.core.root_errors import MeshError, TryAgain
 from mesh.base.errors import AccessDenied, Closed
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import wait_for_event
 from mesh.core.node import CoreNode
 from mesh.extensions.http.refusal_log import RefusalLog
 from mesh.extensions.http.request_checks import Receive, Scope, Send
@@ -158,9 +159,8 @@ class Rooms:
         finally:
             self._stop(Closed("this `Rooms`"))
             await asyncio.wait(tasks)
-            with suppress(TimeoutError):
-                if self._connection_count:
-                    await asyncio.wait_for(self._all_left.wait(), 2 * CLOSE_S)
+            if self._connection_count:
+                await wait_for_event(self._all_left, 2 * CLOSE_S)
 
     async def aiohttp(self, request: web.Request) -> web.StreamResponse:
         """The handler for a route of aiohttp that has the variable ``room``, such as ``/yjs/{room:.+}``."""

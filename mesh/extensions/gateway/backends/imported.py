@@ -7,12 +7,13 @@ import logging
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from random import Random
 from typing import Any
 
 from mesh.base.loggers import escaping_logger
+from mesh.base.waits import wait_for_event
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.agent import Agent, Function
 from mesh.extensions.agents.call import Call, NotRun
@@ -171,9 +172,7 @@ class Imported:
                 has_worked = True
                 self._gain(connection, tools)
             await asyncio.sleep(GAP_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S):
-                    await connection.doubt.wait()
+            await wait_for_event(connection.doubt, CHECK_S)
 
     def _hold_calls(self, connection: Connection) -> None:
         if self._connection is connection:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from itertools import islice
 from math import inf
 from typing import Any
@@ -11,6 +10,7 @@ from typing import Any
 import msgspec
 
 from mesh.base.errors import MeshError
+from mesh.base.waits import wait_for_event
 from mesh.control.extension import ClientsExtension
 from mesh.core.extension import Context
 from mesh.core.member_health import health
@@ -62,9 +62,7 @@ class Survey:
                 self._reports = {}
             context.spawn(self._ask_all(), "links of the members")
             if is_stale:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(PATIENCE_S):
-                        await self._is_over.wait()
+                await wait_for_event(self._is_over, PATIENCE_S)
         peers = context.peers
         now = context.clock()
         known = health(context)
