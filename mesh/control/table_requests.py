@@ -26,6 +26,7 @@ from crdt.tables.query import Query, Range, total, zero_of
 from crdt.tables.reading import ABSENT
 from crdt.tables.rows import Rows
 from mesh.base.errors import SpaceNotReady
+from mesh.base.waits import wait_until
 from mesh.control.state_requests import Key
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name
 from mesh.core.node import CoreNode
@@ -92,12 +93,9 @@ async def _catch_up(node: CoreNode, space: Space, actor: str, seq: int) -> None:
     writer = Origin.parse(actor).node
     if writer == node.id:
         return
-    try:
-        async with asyncio.timeout(CATCH_UP_S):
-            while space._doc._count(actor) < seq:  # noqa: ASYNC110 - a write that shows nowhere has no event
-                await asyncio.sleep(CATCH_UP_POLL_S)
-    except TimeoutError:
-        raise SpaceNotReady(space.name, [writer], lambda _: space._name_of(actor)) from None
+    # This polls, since a write without a visible effect has no event.
+    if not await wait_until(lambda: space._doc._count(actor) >= seq, CATCH_UP_POLL_S, CATCH_UP_S):
+        raise SpaceNotReady(space.name, [writer], lambda _: space._name_of(actor))
 
 
 # -- reading ---------------------------------------------------------------------------------------------------------

@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from math import inf
 from typing import Any
 
 from mesh.base.errors import NotAdmitted
 from mesh.base.messages import STATEMENTS_MAX, Statements
+from mesh.base.waits import wait_for_event
 from mesh.base.wire import encode
 from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS, UNCONFIRMED, is_unconfirmed
 from mesh.core.node_parts import NodeParts
@@ -128,10 +128,10 @@ class Admission:
         if not self._is_confirmed.is_set():
             await self._wait_for_confirmation(wait_s)
         if self.gate.is_joining:
-            await _wait_for(self._is_answered, wait_s)
+            await wait_for_event(self._is_answered, wait_s)
         if isinstance(self._failure, NotAdmitted) and self._failure.reason == InvitationFull.reason:
             log.warning("the invitation's replica limit is reached; waiting up to %d s for one to stop", VACANCY_S)
-            await _wait_for(self._is_admitted, VACANCY_S)
+            await wait_for_event(self._is_admitted, VACANCY_S)
         if self.gate.is_joining:
             if self._failure is not None and (may_restart or isinstance(self._failure, NotAdmitted)):
                 raise self._failure
@@ -154,7 +154,7 @@ class Admission:
         Raises ``NotAdmitted`` if one has refused and none has accepted within ``wait_s``. A refusal does not end the
         wait, since that member may lack recent statements.
         """
-        await _wait_for(self._is_confirmed, wait_s)
+        await wait_for_event(self._is_confirmed, wait_s)
         if not self._is_confirmed.is_set() and isinstance(self._failure, NotAdmitted):
             why = f"a member refused this node with its new invitation: {self._failure.reason}"
             remedy = "start the node with its former invitation, or ask for a new one: gossamer invite"
@@ -467,12 +467,6 @@ class Admission:
             "replicas": [*self._replicas.explain(self.gate.now_ms())],
             "arrival_left_s": self.arrival_left_s(),
         }
-
-
-async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
 
 
 def _batches(statements: Sequence[bytes]) -> Iterator[list[bytes]]:

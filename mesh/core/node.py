@@ -28,6 +28,7 @@ from mesh.base.machines import check_machine, machine_from
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED, suite_of
+from mesh.base.waits import wait_for_event
 from mesh.core import data_in_use
 from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
@@ -375,14 +376,10 @@ class CoreNode(SharedState, Messenger, Membership):
             known or self._join_options.bootstrap
         ):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._config.startup_peer_wait_s):
-                    await runtime.links.compared.wait()
+            await wait_for_event(runtime.links.compared, self._config.startup_peer_wait_s)
         if runtime.trust is not None and runtime.dialer.links:
             # The statements come first on a link. Agents must not start before the private namespaces are known.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ADMISSION_S):
-                    await runtime.links.compared.wait()
+            await wait_for_event(runtime.links.compared, ADMISSION_S)
 
     def _start_extensions(self, runtime: Runtime, exits: contextlib.AsyncExitStack, known: Known) -> None:
         search = Search(

@@ -13,10 +13,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 
 from mesh.base.callbacks import Callbacks
 from mesh.base.messages import Note
+from mesh.base.waits import wait_for_event, wait_until
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
 from mesh.protocol.effects import Slot
@@ -52,10 +52,7 @@ async def wait_while(is_early: Callable[[], object], timeout_s: float | None = N
 
     It polls, since the answers depend on the time, on dials, on members and on logs, and no one event changes them.
     """
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            while is_early():  # noqa: ASYNC110
-                await asyncio.sleep(POLL_S)
+    await wait_until(lambda: not is_early(), POLL_S, timeout_s)
 
 
 class Search:
@@ -115,11 +112,8 @@ class Search:
             met = asyncio.Event()
             unsubscribe = self._on_met.add(met.set)
             try:
-                async with asyncio.timeout(left_s):
-                    await met.wait()
-            except TimeoutError:
-                was_extended = self.search_left_s() >= ASK_S
-                if not was_extended:
+                has_met = await wait_for_event(met, left_s)
+                if not has_met and self.search_left_s() < ASK_S:  # else the search was extended
                     return
             finally:
                 unsubscribe()

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
+from mesh.base.waits import wait_until
 from mesh.control.errors import ControlError
 from mesh.transport.address import DEFAULT_PORT
 from mesh.transport.base import SECOND, Conduit, DialFailed, Env, Hint
@@ -140,9 +141,7 @@ class Joiner:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
-                    while not (self._offered or is_over()):
-                        self._changed.clear()
-                        await self._changed.wait()
+                    await wait_until(lambda: self._offered or is_over(), self._changed)
             if not self._offered:
                 return None
             await asyncio.sleep(gather_s)

@@ -14,6 +14,7 @@ import msgspec
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import Closed, MeshError
 from mesh.base.urls.url import Url
+from mesh.base.waits import wait_for_event
 from mesh.control.client.dialing import REMEDIES, Failure, dial_any
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.invited_mesh import InvitedMesh
@@ -389,9 +390,8 @@ class Failover:
         backoff = Backoff(2 * LOOK_S, LOOK_MAX_S, self.env.rng("backoff"))
         pause = LOOK_S
         while True:
-            with suppress(TimeoutError), Upkeep():
-                async with asyncio.timeout(pause):
-                    await self._look_now.wait()
+            with Upkeep():
+                await wait_for_event(self._look_now, pause)
             self._look_now.clear()
             if self._session is not session:
                 continue

@@ -15,6 +15,7 @@ from mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, Not
 from mesh.base.messages import Abandon, Reply, Send
 from mesh.base.messages import Request as RequestMessage
 from mesh.base.state_config import TURN_NS_MAX
+from mesh.base.waits import retry
 from mesh.messaging.calls.overflow import Overflow
 from mesh.messaging.content.failures import LOST, failure
 from mesh.messaging.routing.link_losses import NOTICE
@@ -114,17 +115,15 @@ class Direct:
         """
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
-        while True:
-            try:
-                await self.request(peer, "", body, about, until - loop.time(), priority)
-            except NotReached:
-                if loop.time() + AGAIN_S >= until:
-                    raise
-                await asyncio.sleep(AGAIN_S)
-            except RequestTimeout:
-                raise RequestTimeout(peer, ON_MESSAGE, timeout_s) from None  # the whole time, not that of the last try
-            else:
-                return
+        try:
+            await retry(
+                lambda: self.request(peer, "", body, about, until - loop.time(), priority),
+                NotReached,
+                AGAIN_S,
+                gives_up=lambda: loop.time() + AGAIN_S >= until,
+            )
+        except RequestTimeout:
+            raise RequestTimeout(peer, ON_MESSAGE, timeout_s) from None  # the whole time, not that of the last try
 
     async def request(
         self, peer: NodeId, name: str, body: bytes, about: bytes, timeout_s: float | None,

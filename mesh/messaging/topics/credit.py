@@ -28,6 +28,7 @@ from contextlib import suppress
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
 from mesh.base.messages import TopicCredit, TopicCreditAsk
+from mesh.base.waits import wait_until
 from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
 from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Publisher
@@ -142,8 +143,7 @@ class Credit:
         ``listed_as`` is the topic by which the directory knows these subscribers. It differs for a private one.
         """
         size = sum(map(len, items)) + ENTRY_BYTES * len(items)
-        while self._joining.awaits("writes") and not self._publisher.is_closed:
-            await self._env.sleep(JOIN_POLL_S)
+        await wait_until(lambda: not self._joining.awaits("writes") or self._publisher.is_closed, JOIN_POLL_S)
         began = self._env.mono()
         pause_s = POLL_MIN_S
         while not self._publisher.is_closed:
