@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import msgspec
 from msgspec.msgpack import Ext
 
 from crdt.core.actors import GENESIS
@@ -30,6 +29,7 @@ from crdt.core.value import (
     canonical,
     check_key,
     pack,
+    pack_unchecked,
     sorted_keys,
 )
 from crdt.types.counter import AMOUNT_MAX, Counter
@@ -167,7 +167,7 @@ def _bytes(value: Value) -> bytes:
     try:
         return canonical(value)
     except InvalidValue:
-        return _encode(_wide(value, WHOLE_DEPTH_MAX))
+        return pack_unchecked(_wide(value, WHOLE_DEPTH_MAX))
 
 
 def _wide(value: Value, depth: int) -> Any:
@@ -196,6 +196,3 @@ def _under(key: str | int) -> Iterator[None]:
     except InvalidValue as error:
         error.below(key)
         raise
-
-
-_encode = msgspec.msgpack.Encoder(order="deterministic").encode

@@ -5,6 +5,9 @@ keys. Each value has exactly one encoding, so nodes can compare and hash the byt
 shortest form, floats have 64 bits, and keys are unique and sorted by their UTF-8. The limits are constants of the
 protocol, since nodes must agree on what is valid.
 
+The encoder is that of ``crdt.core.value``. The validation differs: a document rejects tuples, and has no limit on the
+number of containers.
+
 A value with NaN or with other keys has no canonical form. Where bytes are never compared, it has the *extended* form:
 the same bounds, any scalars or tuples as keys, and keys in their own order.
 """
@@ -20,6 +23,8 @@ from typing import Any, TypeAlias, Union
 
 import msgpack
 import msgspec
+
+from crdt.core.value import pack_unchecked
 
 from .errors import ValueRefused
 
@@ -40,7 +45,6 @@ _CONTAINER_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 # Decoding and encoding again does not reject NaN, or bytes as a key. This matches the first bytes of either.
 _MAY_BE_INVALID = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
 _decode = msgspec.msgpack.Decoder().decode
-_encode = msgspec.msgpack.Encoder(order="deterministic").encode  # the same bytes as ``crdt.core.value``
 _encode_unsorted = msgspec.msgpack.Encoder().encode
 
 
@@ -52,7 +56,7 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     if type(value) not in _PLAIN:
         _check(value, 0, CONTAINERS_MAX, "")
     try:
-        raw = _encode(value)
+        raw = pack_unchecked(value)
     except UnicodeEncodeError:
         raise ValueRefused("text must be valid Unicode (it has a lone surrogate)") from None
     except OverflowError:
@@ -83,7 +87,7 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
         # The check is slow. Skip it if the bytes can hold neither deep nesting, nor a NaN, nor bytes as a key.
         if heads > DEPTH_MAX or _MAY_BE_INVALID.search(raw):
             _check(value, 0, CONTAINERS_MAX, "")
-        if _encode(value) != raw:
+        if pack_unchecked(value) != raw:
             raise ValueRefused("the encoding is not canonical")
     except ValueRefused:
         if not extended:
@@ -163,7 +167,7 @@ def _decode_plain(raw: bytes) -> Value:
             header_bytes = 5
         is_canonical = len(raw) == header_bytes + size
     elif kind in _PLAIN:
-        is_canonical = _encode(value) == raw
+        is_canonical = pack_unchecked(value) == raw
     else:
         # This is a float, or an extension such as a date. ``encode_value`` refuses extensions and NaN.
         is_canonical = encode_value(value) == raw

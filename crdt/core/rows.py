@@ -28,7 +28,7 @@ from crdt.core.array_parts import array_header
 from crdt.core.errors import InvalidBytes
 from crdt.core.hlc import HLC_MAX, WEAK_STAMPS
 from crdt.core.path import SHORT_KEY
-from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_every_packed, pack, sorted_keys
+from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_every_packed, pack, pack_unchecked, sorted_keys
 
 ROW = 0x96  # the first byte of a row, which is an array of six
 FIELDS_MAX = 256  # so that an index or a distance fits a byte
@@ -38,7 +38,6 @@ PACKED_NONE = pack(None)
 Names: TypeAlias = tuple[str, ...]  # of fields
 _Stamp: TypeAlias = Annotated[int, Meta(ge=0, le=HLC_MAX)]
 _encode = msgspec.msgpack.Encoder().encode
-_canonical = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 class RowField(NamedTuple):
@@ -132,7 +131,7 @@ def created_rows(
     distances, list_indices = _layout(names, lists)
     actors = (actor,)
     return [
-        _canonical((actors, dict(zip(names, values)), seq, stamp, distances, list_indices))  # noqa: B905
+        pack_unchecked((actors, dict(zip(names, values)), seq, stamp, distances, list_indices))  # noqa: B905
         for seq, values in created
     ]
 
@@ -250,7 +249,7 @@ def latest_writes(body: bytes | None) -> dict[str, int]:
 
 def check_canonical(body: bytes) -> None:
     """Raise ``InvalidBytes`` for a row that is not in canonical form, since readers take its values as they are."""
-    if is_row(body) and _canonical(decode_row(body)) != body:
+    if is_row(body) and pack_unchecked(decode_row(body)) != body:
         raise InvalidBytes("row is not in canonical form")
 
 
@@ -264,7 +263,7 @@ def are_usual(bodies: list[bytes], clock: Mapping[str, int]) -> bool:
             return False
         if is_row(bodies[0]):
             rows = [*map(decode_row, bodies)]
-            return [*map(_canonical, rows)] == bodies and _are_valid_rows(rows, clock)
+            return [*map(pack_unchecked, rows)] == bodies and _are_valid_rows(rows, clock)
         return _are_valid_registers([*map(_decode_register, bodies)], clock)
     except (msgspec.MsgspecError, InvalidBytes, LookupError, TypeError, ValueError, RecursionError):
         return False

@@ -27,10 +27,10 @@ INT_MIN = -(1 << 63)  # the range of MessagePack's integers
 INT_MAX = (1 << 64) - 1
 
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
-_encode = msgspec.msgpack.Encoder(order="deterministic").encode
 _decode = msgspec.msgpack.Decoder().decode
 _scalars_decode = msgspec.msgpack.Decoder(list[bool | int | float | str | None]).decode
 
+pack_unchecked = msgspec.msgpack.Encoder(order="deterministic").encode  # the caller validates the value
 unpack = _decode  # only for bytes that come from ``pack`` or have passed ``check_packed``
 
 
@@ -47,7 +47,7 @@ def canonical(value: Value) -> bytes:
     if type(value) is not str:
         _check(value, DEPTH_MAX)
     try:
-        return _encode(value)
+        return pack_unchecked(value)
     except UnicodeEncodeError:
         _check_texts(value)
         raise
@@ -86,7 +86,8 @@ def check_every_packed(raws: list[bytes]) -> None:
         if sum(map(len, part)) <= VALUE_BYTES_MAX:
             try:
                 scalars = _scalars_decode(b"\xdc" + len(part).to_bytes(2, "big") + b"".join(part))
-                if [*map(_encode, scalars)] == part and all(map(eq, scalars, scalars)):  # NaN is not equal to itself
+                has_nan = not all(map(eq, scalars, scalars))  # NaN is not equal to itself
+                if not has_nan and [*map(pack_unchecked, scalars)] == part:
                     continue
             except msgspec.MsgspecError:
                 pass
@@ -126,7 +127,7 @@ def check_key(key: object) -> str:
 
 def sorted_keys(keys: Any) -> list[str]:
     """Sort keys by their canonical bytes, which puts shorter ones first."""
-    return sorted(keys, key=_encode)
+    return sorted(keys, key=pack_unchecked)
 
 
 def _check(value: Value, depth: int) -> None:

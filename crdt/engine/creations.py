@@ -22,7 +22,7 @@ from crdt.core.marks import RECORDS, TABLE_MARKS, is_reserved
 from crdt.core.paged import Paged
 from crdt.core.path import SHORT_KEY
 from crdt.core.rows import FIELDS_MAX, created_rows, register_body
-from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_key, pack
+from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_key, pack, pack_unchecked
 from crdt.sequence.nested import InsertValues
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore, Write
@@ -32,7 +32,6 @@ NO_PARTS = pack([])  # the mark of a record that was created without parts: maps
 MARKS_CACHED = 256
 
 _Key = Annotated[str, Meta(max_length=SHORT_KEY)]
-_canonical = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
@@ -62,7 +61,7 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
         has_fields = len(set(self.fields)) == width and len(set(self.lists)) == len(self.lists) < width
         if not has_shape or not has_fields or max(self.lists, default=0) >= width or is_reserved(self.table):
             raise InvalidBytes("malformed bulk creation")
-        if not are_plain([*chain.from_iterable(self.rows)]) or len(_canonical(self.rows)) > VALUE_BYTES_MAX:
+        if not are_plain([*chain.from_iterable(self.rows)]) or len(pack_unchecked(self.rows)) > VALUE_BYTES_MAX:
             raise InvalidBytes("bulk creation is too large or has an invalid value")
         return Creations(self)
 
@@ -93,9 +92,9 @@ class Creations(Sequence[Op]):
         for id, row in zip(ids, rows, strict=True):
             for at, value in enumerate(row):
                 if at not in lists or type(value) is not list:
-                    yield Write((table, id, fields[at]), _canonical(value), ())
+                    yield Write((table, id, fields[at]), pack_unchecked(value), ())
                 elif value:
-                    yield InsertValues((table, id, fields[at]), 0, [*map(_canonical, value)])
+                    yield InsertValues((table, id, fields[at]), 0, [*map(pack_unchecked, value)])
             yield Write((marks, RECORDS, id), _mark_of(self._lists_in(row)) if lists else NO_PARTS, ())
 
     def _lists_in(self, row: Sequence[Value]) -> tuple[str, ...]:
@@ -127,7 +126,7 @@ class Creations(Sequence[Op]):
         for id, row in zip(self.packed.ids, self.packed.rows, strict=True):
             record = MapStore(table.names)
             for field, value in zip(self.packed.fields, row, strict=True):
-                record.children[field] = RegisterStore((dot, stamp, _canonical(value)))
+                record.children[field] = RegisterStore((dot, stamp, pack_unchecked(value)))
                 dot += ONE
             table.children[id] = record
             marks.children[id] = RegisterStore((dot, stamp, NO_PARTS))

@@ -19,8 +19,7 @@ from functools import partial
 from itertools import count, islice
 from typing import Any, TypeVar, cast, get_args, get_origin
 
-import msgspec
-
+from crdt.core.value import pack_unchecked
 from mesh.base.bodies import as_type, check_type, encode_typed
 from mesh.base.errors import HandlerFailed
 from mesh.messaging.content.received import Encoded, Message, Request
@@ -36,7 +35,6 @@ DECODED_TOGETHER_MIN = 8  # fewer bodies are decoded faster one by one
 INVALID = object()
 
 _STREAMS = (AsyncIterator, AsyncIterable, AsyncGenerator)
-_encode_checked = msgspec.msgpack.Encoder(order="deterministic").encode  # as ``encode_value`` after its checks
 
 
 class BodyRefused(Exception):
@@ -79,7 +77,7 @@ def _encode_together(bodies: list[Any]) -> Iterator[bytes]:
     """Plain values are checked as one list, which runs no Python code for each of them."""
     with suppress(ValueRefused):
         encode_value(bodies)
-        return map(_encode_checked, bodies)
+        return map(pack_unchecked, bodies)
     return map(encode_body, bodies)
 
 
@@ -89,7 +87,7 @@ def decode_bodies(raws: Sequence[bytes]) -> list[Any]:
         with suppress(ValueRefused):
             bodies = cast(list[Any], decode_value(array_header(len(raws)) + b"".join(raws)))
             # Half a value in one body and the rest in the next would make a valid list too.
-            if [*map(_encode_checked, bodies)] == [*raws]:
+            if [*map(pack_unchecked, bodies)] == [*raws]:
                 return bodies
     return [*map(_decode_or_invalid, raws)]
 
