@@ -28,6 +28,7 @@ from sim.process.open_files import Descriptor, OpenFiles, raw_of
 from sim.process.paths import Target, changing, files_with_disk, in_real_world, locate, touch, without_real_time
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
+from sim.sockets.loop import descriptor_of
 
 LOCK_POLL_S = 0.01
 LOCKING_TRIES = 10  # of ``msvcrt.locking``, a second apart
@@ -140,11 +141,7 @@ def _status(scheduler: Scheduler, original: Function, fd: int) -> os.stat_result
 def _entry(scheduler: Scheduler, file: Any) -> Descriptor | None:
     """What the calling process knows of this descriptor or file object."""
     process = scheduler.process
-    return None if process is None else OpenFiles.of(process).find(_descriptor(file))
-
-
-def _descriptor(file: Any) -> int:
-    return file if isinstance(file, int) else int(file.fileno())
+    return None if process is None else OpenFiles.of(process).find(descriptor_of(file))
 
 
 def _machine(scheduler: Scheduler) -> Machine:
@@ -163,7 +160,7 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
         _before_change(scheduler, entry)
     count = original(file, *args, **options)
     if entry.is_own:
-        touch(scheduler, _descriptor(file))
+        touch(scheduler, descriptor_of(file))
     if entry.is_own and entry.flags & _SYNCED:
         _store(scheduler, entry.status.st_ino)
     if count:
@@ -181,11 +178,11 @@ def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int
         _before_change(scheduler, entry)
     result = original(file, *size)
     if entry is not None:
-        length = os.fstat(_descriptor(file)).st_size
+        length = os.fstat(descriptor_of(file)).st_size
         disk = _machine(scheduler).files
         if entry.is_own and disk is not None:
             disk.cache.truncated(entry.status.st_ino, length)
-            touch(scheduler, _descriptor(file))
+            touch(scheduler, descriptor_of(file))
         scheduler.report("file", f"truncate {entry.name} to {length} bytes")
         scheduler.after_call("truncate", may_pause=False)
     return result
@@ -221,7 +218,7 @@ def _sync(scheduler: Scheduler, original: Function, fd: Any) -> None:
     scheduler.before_call("fsync")
     # The real call would only take time. A descriptor from ``os.dup`` has no entry, but its inode is known.
     if process.machine.files is not None and (entry is None or entry.is_own):
-        inode = os.fstat(_descriptor(fd)).st_ino
+        inode = os.fstat(descriptor_of(fd)).st_ino
         _raise_injected_fault(scheduler)
         wait_for_disk(process)
         _store(scheduler, inode)
