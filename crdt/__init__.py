@@ -5,9 +5,8 @@ an index in an SQLite file. ``core.causal`` is the kernel of all types, and ``ty
 one. Programs import from ``gossamer.crdt``.
 """
 
-from importlib import import_module
-
 import crdt.compat  # noqa: F401
+from crdt.core.name_table import NameTable
 
 # The names, by their module. Type checkers read ``__init__.pyi``, which ``python -m tests.stubs`` generates.
 _NAMES = {
@@ -35,16 +34,8 @@ _NAMES = {
     "crdt.types.remove_wins_set": "StrictSet",
     "crdt.types.text": "Text",
 }
-_HOMES = {name: module for module, names in _NAMES.items() for name in names.split()}
-__all__ = sorted(_HOMES)
-
-
-def __getattr__(name: str) -> object:
-    """Import a name at its first use. Every command imports ``core.root_errors``, but few need a document."""
-    if name not in _HOMES:
-        raise AttributeError(f"module 'crdt' has no attribute {name!r}")
-    return globals().setdefault(name, getattr(import_module(_HOMES[name]), name))
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES})
+# Every command imports ``core.root_errors``, but few need a document. So each name is imported at its first use.
+_TABLE = NameTable(globals(), _NAMES)
+__all__ = sorted(_TABLE.homes)
+__getattr__ = _TABLE.load
+__dir__ = _TABLE.all_names

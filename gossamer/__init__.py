@@ -6,9 +6,9 @@ that its methods take or return. The simulator is in ``gossamer.sim``, documents
 All other modules are internal.
 """
 
+from functools import cache
 from importlib import import_module
-
-from gossamer.name_table import NameTable
+from typing import Any
 
 # After a change, run ``python -m tests.stubs``.
 _NAMES = {
@@ -144,21 +144,31 @@ _NAMES = {
     "mesh.transport.lanes": "LanesConfig",
     "mesh.trust.principal": "Principal",
 }
-_TABLE = NameTable(globals(), _NAMES)
-__dir__ = _TABLE.all_names
+
+
+@cache
+def _table() -> Any:
+    import_module("gossamer.shadowing").require_ours("mesh", "crdt")
+    from crdt.core.name_table import NameTable
+
+    return NameTable(globals(), _NAMES, extensions="mesh.base.extensions")
+
+
+def __dir__() -> list[str]:
+    return list(_table().all_names())
 
 
 def __getattr__(name: str) -> object:
     """Import a name at its first use, because every run of pytest imports this module where gossamer is installed."""
     if name == "__version__":
         return import_module("importlib.metadata").version("gossamer")
-    if name in _TABLE.homes or name == "__all__" or name[:1].isupper():
-        import_module("gossamer.shadowing").require_ours("mesh", "crdt")
+    if name == "__all__" or name[:1].isupper() or any(name in names.split() for names in _NAMES.values()):
+        table = _table()
         mesh = import_module("mesh")  # it also has the old names of events
         if name == "__all__":
-            return sorted({*_TABLE.installed_names(), *mesh.__all__})
-        if name in _TABLE.homes:
-            return _TABLE.load(name)
+            return sorted({*table.installed_names(), *mesh.__all__})
+        if name in table.homes:
+            return table.load(name)
         if (found := getattr(mesh, name, None)) is not None:  # an old name is not kept, since each use of it warns
             return found
     raise AttributeError(f"module 'gossamer' has no attribute {name!r}")

@@ -8,10 +8,12 @@ import logging
 import threading
 from importlib import import_module
 
-from gossamer.name_table import NameTable
 from gossamer.shadowing import require_ours
 
 require_ours("crdt")
+
+from crdt.core.name_table import NameTable  # noqa: E402
+
 import_module("crdt.tables.host").provide(logging.getLogger("gossamer").warning, threading.RLock)
 
 _NAMES = {

@@ -6,10 +6,11 @@ replayed from its seed. ``schedules`` needs the package ``hypothesis``.
 
 from importlib.util import find_spec
 
-from gossamer.name_table import NameTable
 from gossamer.shadowing import require_ours
 
 require_ours("sim", "mesh", "crdt")
+
+from crdt.core.name_table import NameTable  # noqa: E402
 
 _NAMES = {
     "mesh.base.messages": "LinkMessage",
@@ -38,7 +39,7 @@ _NAMES = {
     "sim.servers.redis": "Redis",
     "sim.tools.swarm": "SwarmResult=Result swarm",
 }
-_TABLE = NameTable(globals(), _NAMES)
+_TABLE = NameTable(globals(), _NAMES, extensions="mesh.base.extensions")
 __all__ = [name for name in _TABLE.installed_names() if name != "schedules" or find_spec("hypothesis")]
 __getattr__ = _TABLE.load
 __dir__ = _TABLE.all_names

@@ -7,6 +7,7 @@ on first use, so that a command that needs none of them starts quickly.
 from importlib import import_module
 from typing import Any
 
+from crdt.core.name_table import NameTable
 from mesh.compat import old_paths, second_names  # noqa: F401
 
 # The names, by their module. Type checkers read ``__init__.pyi``, which ``python -m tests.stubs`` generates.
@@ -40,7 +41,7 @@ _NAMES = {
     "mesh.transport.identity": "NodeId",
     "mesh.transport.lanes": "LanesConfig",
 }
-_HOMES = {name: module for module, names in _NAMES.items() for name in names.split()}
+_TABLE = NameTable(globals(), _NAMES, extensions="mesh.base.extensions")
 _MODULES = (  # all that their ``__all__`` names
     "mesh.base.errors",
     "mesh.protocol.facts",
@@ -54,15 +55,14 @@ _MODULES = (  # all that their ``__all__`` names
 
 
 def __getattr__(name: str) -> Any:
-    from mesh.base.extensions import is_module_installed, require_module
+    from mesh.base.extensions import is_module_installed
 
-    if name in _HOMES:
-        require_module(_HOMES[name], name)
-        return getattr(import_module(_HOMES[name]), name)
+    if name in _TABLE.homes:
+        return _TABLE.load(name)
     if name == "__all__":
         facts = import_module("mesh.protocol.facts")  # `import *` gets the old names, too, and no warning
         globals().update({old: getattr(facts, new) for old, new in facts.RENAMED.items()})
-        names = {public for public, home in _HOMES.items() if is_module_installed(home)}
+        names = set(_TABLE.installed_names())
         for home in filter(is_module_installed, _MODULES):
             names.update(import_module(home).__all__)
         return sorted({*names, *facts.RENAMED})

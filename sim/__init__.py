@@ -5,7 +5,7 @@ Programs import from ``gossamer.sim``.
 
 from typing import TYPE_CHECKING
 
-from mesh.base.extensions import require
+from crdt.core.name_table import NameTable
 from sim.base.errors import Deadlock, Gone, Livelock, NotSimulated, SimError
 from sim.base.faults import Fault
 from sim.convergence import check_clocks, converged
@@ -37,11 +37,5 @@ __all__ = [
 if TYPE_CHECKING:
     from sim.extensions.tasks.endurance import Survived, survives
 else:
-
-    def __getattr__(name):
-        if name not in ("Survived", "survives"):
-            raise AttributeError(f"module 'sim' has no attribute {name!r}")
-        require("tasks", name)
-        from sim.extensions.tasks import endurance
-
-        return getattr(endurance, name)
+    _NAMES = {"sim.extensions.tasks.endurance": "Survived survives"}
+    __getattr__ = NameTable(globals(), _NAMES, extensions="mesh.base.extensions").load

@@ -32,7 +32,6 @@ UPWARDS = {
     ("transport/__init__.py", "mesh.compat.second_names.alias_transport"),
     # Public names, which are imported at first use.
     *(("sim/__init__.py", f"sim.extensions.tasks.endurance{name}") for name in ("", ".Survived", ".survives")),
-    ("sim/__init__.py", "sim.extensions.tasks"),
 }
 TABLE = "mesh/base/extensions.py"
 

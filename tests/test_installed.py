@@ -33,4 +33,4 @@ def test_the_plugin_for_pytest_loads_nothing_of_ours() -> None:
     """Every run of pytest loads it."""
     program = "import sys, pytest; old = {*sys.modules}; import gossamer.pytest_plugin; print(*{*sys.modules} - old)"
     output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
-    assert sorted(output.split()) == ["gossamer", "gossamer.name_table", "gossamer.pytest_plugin"]
+    assert sorted(output.split()) == ["gossamer", "gossamer.pytest_plugin"]

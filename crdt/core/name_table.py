@@ -4,10 +4,14 @@ from importlib import import_module
 
 
 class NameTable:
-    """``names`` has the names of each internal module, separated by spaces. "A=B" is a class that is called B there."""
+    """``names`` has the names of each internal module, separated by spaces. "A=B" is a class that is called B there.
 
-    def __init__(self, namespace: dict[str, object], names: dict[str, str]) -> None:
+    ``extensions`` names the module that knows which extensions are installed, if some names belong to one.
+    """
+
+    def __init__(self, namespace: dict[str, object], names: dict[str, str], extensions: str = "") -> None:
         self._namespace = namespace
+        self._extensions = extensions
         self.homes: dict[str, tuple[str, str]] = {}  # the module and the internal name of each public name
         for module, text in names.items():
             for word in text.split():
@@ -20,7 +24,7 @@ class NameTable:
             raise AttributeError(f"module {self._namespace['__name__']!r} has no attribute {name!r}")
         module, attribute = self.homes[name]
         if ".extensions." in module:
-            import_module("mesh.base.extensions").require_module(module, name)
+            import_module(self._extensions).require_module(module, name)
         return self._namespace.setdefault(name, getattr(import_module(module), attribute))
 
     def installed_names(self) -> list[str]:
@@ -28,7 +32,7 @@ class NameTable:
         return sorted(
             name
             for name, (module, _) in self.homes.items()
-            if ".extensions." not in module or import_module("mesh.base.extensions").is_module_installed(module)
+            if ".extensions." not in module or import_module(self._extensions).is_module_installed(module)
         )
 
     def all_names(self) -> list[str]:
