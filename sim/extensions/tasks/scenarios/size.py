@@ -210,7 +210,7 @@ def check_churn(world: World, *, replaced: int, seconds: float, calls: int, task
 
 
 def check_halves(world: World) -> None:
-    """Each side of a partition finds out who is left, and they become one mesh again."""
+    """Each half of a split finds out who is left, and they become one mesh again."""
     halves = living(world)[::2], living(world)[1::2]
     with world.partition(*halves):
         world.run_until(lambda: all(map(see_each_other, halves)), within=HEAL_S)
@@ -243,7 +243,7 @@ def size(world: World) -> None:
 
 @scenario(nodes=100, program=worker, seeds=range(4))
 def mass_failure(world: World) -> None:
-    """A hundred nodes heal an even partition. After 80 have ended at once, the rest is one mesh within 10 s."""
+    """A hundred nodes heal a split in halves. After 80 have ended at once, the rest is one mesh within 10 s."""
     settle(world)
     check_halves(world)
     world.run_for(HEAL_S)

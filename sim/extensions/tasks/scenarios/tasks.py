@@ -222,8 +222,8 @@ def task_ends_nodes(world: World) -> None:
 
 @scenario(nodes=5, program=worker, seeds=range(20))
 def task_on_both_sides(world: World) -> None:
-    """In a long partition both sides continue a task, but only the majority runs its `once`, or an exclusive task.
-    After the partition each has ended once."""
+    """In a long cut both sides continue a task, but only the majority runs its `once`, or an exclusive task. After the
+    cut each has ended once."""
     begin(world)
     rng = world.seed.stream("story")
     task = world.run(world.nodes[0].node.submit("sum", 100))
@@ -233,7 +233,7 @@ def task_on_both_sides(world: World) -> None:
     with world.partition([one, other], rest):
         world.run_for(35.0 + rng.random() * 20.0)
     world.run_until(lambda: task.status.is_over and not task.status.is_provisional, within=ENDED_WITHIN_S)
-    LOST.clear()  # in a partition each side has checkpoints of its own
+    LOST.clear()  # in a cut each side has checkpoints of its own
     events = check_sum(world, task, 100)
     owners = check_sum(world, exclusive, 100)[-1].epoch
     repeated = Counter(id for (id, _), times in RAN.items() for _ in range(times - 1))
@@ -245,8 +245,8 @@ def task_on_both_sides(world: World) -> None:
 
 @scenario(nodes=5, program=worker, seeds=range(20))
 def task_once(world: World) -> None:
-    """Under partitions, freezes and kills a `once` has its effect at most once. Of the answers that several nodes give
-    to a question at once, one counts."""
+    """Under cuts, freezes and kills a `once` has its effect at most once. Of the answers that several nodes give to a
+    question at once, one counts."""
     begin(world)
     rng = world.seed.stream("story")
     ids: list[str] = []
