@@ -161,5 +161,5 @@ def test_an_old_workbook_is_refused() -> None:
 def test_without_the_extra_the_error_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
     content = saved(column(1))
     monkeypatch.setitem(sys.modules, "openpyxl", None)
-    with pytest.raises(BadFile, match=r"pip install 'gossamer\[xlsx\]'"):
+    with pytest.raises(BadFile, match=r"pip install '\.\[xlsx\]'"):
         values(content, int)
