@@ -365,6 +365,19 @@ async def test_a_wrong_key_in_the_index_of_a_large_file_loses_no_block(tmp_path,
             assert reported_by(node) == ([] if is_repaired else [scrub.BROKEN_FILE.text])
 
 
+async def test_a_check_returns_once_it_has_corrected_an_index(tmp_path):
+    await fill(tmp_path)
+    (index,) = tmp_path.glob("indexes/*/*.db")
+    with closing(sqlite3.connect(index)) as db, db:
+        (name,) = mirrored_tables(db)
+        db.execute(f"UPDATE {name} SET c1 = c1 + 64 WHERE id = 's7'")
+    async with node_in(tmp_path) as node:
+        sales = sales_in(node.space())
+        wrong = sales.sum("cents")
+        await ScrubExtension.of(node).check(accepts=False)
+        assert sales.sum("cents") == wrong - 64
+
+
 async def test_the_background_scrub_corrects_an_index_and_finds_a_damaged_record(tmp_path, monkeypatch):
     monkeypatch.setattr(scrub, "SCRUB_AFTER_S", 0.01)
     monkeypatch.setattr(scrub, "REST_S", 0.01)
