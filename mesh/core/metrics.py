@@ -142,8 +142,8 @@ class Metrics:
             declare()
 
     def read(self, name: str) -> Mapping[Labels, Any]:
-        """The series of one metric. There are none while its declaration is deferred."""
-        if self._deferred and name not in self._declared:
+        """The series of one metric. There are none while its declaration is deferred, or without its extension."""
+        if name not in self._declared:
             return {}
         return self._declared[name].read()
 

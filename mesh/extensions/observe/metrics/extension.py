@@ -94,13 +94,15 @@ class MetricsExtension(Extension):
 
     async def _on_agents(self, request: Request[None]) -> list[dict[str, Any]]:
         """The attempts of a task count as the calls of an agent without a name."""
-        declared = self.context.metrics.declared
-        response_time = declared["agent_response_time_seconds"]
+        metrics = self.context.metrics
+        response_time = metrics.declared.get("agent_response_time_seconds")
+        if response_time is None:
+            return []  # the agents extension is not installed
         times = {**response_time.read()}
-        errors = {**declared["agent_errors_total"].read()}
-        retries = declared["task_retries_total"].read()
-        ends = declared["tasks_finished_total"].read()
-        for (namespace, task), histogram in declared["task_processing_time_seconds"].read().items():
+        errors = {**metrics.read("agent_errors_total")}
+        retries = metrics.read("task_retries_total")
+        ends = metrics.read("tasks_finished_total")
+        for (namespace, task), histogram in metrics.read("task_processing_time_seconds").items():
             times[namespace, "", task] = histogram
             errors[namespace, "", task] = retries[namespace, task] + ends[namespace, task, "failed"]
         return [
