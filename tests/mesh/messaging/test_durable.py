@@ -250,7 +250,7 @@ def test_over_others_too_a_sender_that_starts_again_is_heard_at_once(world: Worl
     there, got = b.node.id, collect(b)
     with world.partition([a], [b]):
         world.run_for(10.0)
-        inside.put(inside.outbox(a.node), runs=itertools.count(1000))  # as after some days
+        inside.put(inside.outbox(a.node), rounds=itertools.count(1000))  # as after some days
 
         @b.node.on_message
         async def refuse(message: Any) -> None:
