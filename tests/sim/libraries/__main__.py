@@ -7,9 +7,8 @@ import io
 import os
 import shutil
 import sys
-import tempfile
 import traceback
-from contextlib import chdir, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
 
 from gossamer.sim import Nemesis, draw_plan, scenario
@@ -52,9 +51,12 @@ def fill_project(certificates):
 
 os.environ.update(no_proxy="*", AWS_EC2_METADATA_DISABLED="true")
 certificates = [*Path.cwd().glob("*.pem")]  # their lengths are part of a trace, so runs that are compared share them
-with tempfile.TemporaryDirectory() as project, chdir(project):
+project = Path.cwd() / f"project-{name}"  # so is this path, since rq sends compressed tracebacks
+project.mkdir()
+with ExitStack() as cleanup, chdir(project):
+    cleanup.callback(shutil.rmtree, project)
     fill_project(certificates)
-    sys.path.insert(0, project)
+    sys.path.insert(0, str(project))
     files = set(Path().iterdir())
     for seed in seeds:
         print(seed, run(int(seed)), flush=True)
