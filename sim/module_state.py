@@ -11,7 +11,7 @@ from typing import Any
 
 from sim.base.place import is_of_library
 
-VALUES_MAX = 2000  # of the values that are nested in one global, only this number are compared, breadth first
+VALUES_MAX = 2000  # how many values nested in one global are compared, breadth first
 
 
 class ModuleState:

@@ -21,7 +21,7 @@ class Outcome:
     seed: int
     error: BaseException | None
     trace_hash: str
-    seconds: float  # of the world's time
+    seconds: float  # simulated time
     stats: dict[str, Any]
     lines: list[str] = field(default_factory=list, repr=False)  # the trace, if it was kept
     world: World | None = field(default=None, repr=False)  # closed; what it recorded can be read

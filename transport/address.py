@@ -24,7 +24,7 @@ _HOST_CHARS_MAX = 255  # a DNS name's limit; also keeps an address inside ``mesh
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return the host, without brackets, and the port. Raises ``ValueError`` with a remedy if it is no address."""
+    """Return the host, without brackets, and the port. Raises ``ValueError`` with a remedy if it is not an address."""
     if not isinstance(address, str):
         raise TypeError(f"an address must be a str, HOST:PORT, not {address!r}")
     if address.isdigit():

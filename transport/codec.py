@@ -29,7 +29,7 @@ from crdt.core.value import pack_unchecked
 from .errors import ValueRefused
 
 VALUE_BYTES_MAX = 256 << 10
-DEPTH_MAX = 32  # of nested lists and dicts; a scalar has depth 0
+DEPTH_MAX = 32  # depth of nested lists and dicts; a scalar has depth 0
 # An empty dict takes one byte on the wire and 72 in memory, so the limit of bytes alone would not protect the memory.
 CONTAINERS_MAX = 16_384
 # Numbers and tuples have predictable hashes, and a dict takes quadratic time for keys that share one. A guess.

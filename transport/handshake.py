@@ -4,7 +4,7 @@
     acceptor  Answer   core (version, versions, key, nonce, boot), signature, mac
     dialler   Proof    signature, mac
     acceptor  Welcome
-    either    Refused  a reason word, instead of any of these; then the conduit ends
+    either    Refused  a reason code, instead of any of these; then the conduit (the raw connection) closes
 
 Each side signs its role and the transcript. That is a hash of the Hello and the core as they were sent, and of
 the conduit's channel binding (the server's certificate). So a proxy with another certificate, a splice of two
@@ -14,8 +14,8 @@ the TLS and Noise specifications of libp2p.
 In a mesh with a secret, a keyed BLAKE2b of the same bytes proves knowledge of the secret. Only this MAC depends on the
 secret, and the signature uses the public mesh tag. That distinguishes a wrong secret from a man in the middle.
 
-If both nodes are invited, Hello names the charter of their mesh, and Answer and Proof each carry a credential in place
-of the MAC. The signature covers the credential, and a ``Gate`` checks it.
+If both nodes are invited, Hello names the charter (the signed statement that created their mesh), and Answer and Proof
+each carry a credential in place of the MAC. The signature covers the credential, and a ``Gate`` checks it.
 
 The acceptor sends its MAC first, so an attacker who connects can test weak secrets offline. `gossamer secret` generates
 strong ones. A dialler sends its proof only when it has chosen this conduit (``commit``), so only one of several dials
@@ -65,7 +65,7 @@ VERSIONS: tuple[int, ...] = (1, 2)  # the supported versions of the link protoco
 CLIENT_VERSION = 1001  # a client offers only this one: its link carries requests, and does not make it a member
 ON_DEMAND_VERSION = 1002  # offered beside the others: version 2, for a link between members outside the overlay
 PACKED_SINCE = 2  # the first version with compressed frames
-MESSAGE_BYTES_MAX = 1024  # of one handshake message; checked before anything is decoded
+MESSAGE_BYTES_MAX = 1024  # size of one handshake message; checked before anything is decoded
 CREDENTIAL_BYTES_MAX = 4096  # added to that limit on a node with a gate
 NONCE_BYTES = 32
 BOOT_BYTES = 16

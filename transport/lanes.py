@@ -22,7 +22,7 @@ from .errors import Misuse, PeerFault
 from .identity import NodeId
 from .packing import PACKED_FROM, pack, unpack
 
-COALESCED_BYTES_MAX = 64 << 10  # of a message with several frames: a constant of the protocol
+COALESCED_BYTES_MAX = 64 << 10  # size of a message with several frames: a constant of the protocol
 _CREDIT = 0x10
 _PACKED = 0x20
 _UNLIMITED = 1 << 62  # the credit of CONTROL

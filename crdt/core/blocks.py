@@ -37,12 +37,12 @@ from crdt.core.value import pack
 # The average number of entries in a block. An edit rewrites its whole block, which costs about 4 KB on disk and on a
 # link, and 0.5 ms during log compaction.
 BLOCK_ENTRIES = 64
-BLOCK_BYTES = 128 << 10  # of bodies; a block ends when it reaches this size
+BLOCK_BYTES = 128 << 10  # size of bodies; a block ends when it reaches this size
 # Bodies with a larger total size are not compressed. So a reader can stop inflating at this size, which protects it
 # from a decompression bomb.
 COMPRESSED_BYTES_MAX = 4 << 20
 DIGEST_BYTES = 16
-CHANGES_TOGETHER = 1024  # that ``rewrite`` sorts in one call, which blocks all other threads
+CHANGES_TOGETHER = 1024  # changes that ``rewrite`` sorts in one call, which blocks all other threads
 CACHED_MIN = 2  # blocks that a cache keeps even above its limit, enough for a record and its mark
 ITEM_BYTES = 200  # what a block in a cache takes in memory besides its parts
 SEPARATOR = "\ud800"  # between the keys in a cache. No key has it, since UTF-8 cannot encode a lone surrogate
@@ -245,7 +245,7 @@ class _Cutter:
         self._read = read
         self._write = write
         self._entries: list[_Entry] = []  # of the current block
-        self._size = 0  # of their bodies
+        self._size = 0  # total size of their bodies
 
     def keep(self, unchanged: Sequence[Block]) -> None:
         if unchanged:

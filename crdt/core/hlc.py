@@ -16,7 +16,7 @@ AHEAD_MS_MAX = 60_000  # guess: a clock that is synchronised at all is off by le
 # A *weak* write is one that must lose to concurrent ordinary writes. It gets a timestamp from the first 66 seconds of
 # 1970, so that the usual rule has this effect. The lowest one is that of a declared default.
 DEFAULT_STAMP = 0
-EXPANDED_STAMP = 1  # of the entries of a dict that became a map
+EXPANDED_STAMP = 1  # timestamp of the entries of a dict that became a map
 # The timestamp of a default that was restored from an export. Its counter bits are all set, whereas those of a reading
 # of the wall clock are zero.
 RESTORED_STAMP = (1 << 30) - 1

@@ -45,7 +45,7 @@ from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
 
 OWN_CACHE_BYTES = 4 << 20  # the cache of a temporary document, as for one log compaction or export
 RECENT_MAX = 16  # the most temporary copies that one map keeps
-FEW_KEYS = 8  # of one block are looked up one by one
+FEW_KEYS = 8  # up to this many keys of one block are looked up one by one
 SORTED_KEYS = 4096  # the most keys that one call sorts, since it blocks all other threads
 END = b"\xff"  # a position after all keys
 

@@ -76,7 +76,7 @@ def check_totals(plain: TotalsPlain, needs: Needs) -> None:
             raise UnknownOperation(needs.own, 0, kind)
         for row in rows:
             if len(row) < 2:
-                raise InvalidBytes("malformed removal row")
+                raise InvalidBytes("a row of a delete operation must have at least 2 fields")
             ref, seq = row[:2]
             needs.see(ref, seq)
             STORES[kind].check_row(row[1:], needs)

@@ -18,7 +18,7 @@ Value: TypeAlias = Any  # None | bool | int | float | str | bytes | list[Value] 
 
 VALUE_BYTES_MAX = 256 << 10
 KEY_BYTES_MAX = 512
-DEPTH_MAX = 32  # of nested containers in a value, and of nested maps
+DEPTH_MAX = 32  # nesting depth of containers in a value, and of maps
 # The depth of a whole document as a plain value: its top-level map, the objects nested in that, and a nested value in
 # the deepest of those.
 WHOLE_DEPTH_MAX = 2 * DEPTH_MAX + 1

@@ -319,7 +319,7 @@ def _check_names(names: Sequence[str]) -> None:
 
 
 def _explain(raw: Any, actor: str, seq: int, error: Exception) -> CrdtError:
-    """Return the error for an undecodable item. An unknown operation calls for an upgrade, and is no fault."""
+    """Return the error for an undecodable item. An unknown operation calls for an upgrade, and is not a fault."""
     try:
         for op in _shape_decode(raw).ops:
             if len(op) and type(op) is list:

@@ -332,7 +332,7 @@ def check(coverage: Coverage) -> None:
         if hole.start >= hole.end or not hole.gaps:
             raise InvalidBytes("damaged key range is empty")
     if any((earlier.path, earlier.end) > (later.path, later.start) for earlier, later in pairwise(coverage.holes)):
-        raise InvalidBytes("damaged key ranges are out of order")
+        raise InvalidBytes("key ranges marked as damaged must be sorted and must not overlap")
     for gaps in {hole.gaps for hole in coverage.holes}:
         for actor, bounds in gaps:
             is_sorted = all(low < high for low, high in pairwise(bounds))

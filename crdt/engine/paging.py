@@ -44,9 +44,9 @@ from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 
 PAGED_MIN = 1024  # a map with this many entries is paged; a smaller one is read whole in about 10 ms
-TABLES_WEIGHT_MAX = 16_384  # of all tables in a trunk (``weight_of``): a thousand small records, or 1 MiB of large ones
+TABLES_WEIGHT_MAX = 16_384  # total ``weight_of`` a trunk's tables: 1,000 small records, or 1 MiB of large ones
 TABLE_ELEMENT_BYTES = 64  # for that weight. A trunk is written whole, which must be possible on a small, full volume
-LARGE_BYTES = 4 << 20  # of blocks; fewer are read whole in about 20 ms, if the entries are few
+LARGE_BYTES = 4 << 20  # blocks below this total size are read whole in about 20 ms, if the entries are few
 MARKS_SCALE = 4  # marks are about this much smaller than records, so a block holds this many times more of them
 RELEASED_ENTRIES = 4096  # freed in one step, in a few milliseconds
 

@@ -78,7 +78,7 @@ class Tree:
         """Like ``find``, but check that the object may be written.
 
         Raises ``TypeClash`` if an object of another type is visible on the path, and ``ObjectRemoved`` if a list
-        element on it was removed. A default of a suitable value is no clash. With ``expands`` it becomes the object.
+        element on it was removed. A default of a suitable value is not a clash. With ``expands`` it becomes the object.
         """
         if self.on_access is not None:
             self.on_access()

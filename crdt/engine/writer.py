@@ -499,7 +499,7 @@ class Transaction:
         self._paths: list[tuple[Step, ...]] = []  # of all writes, including those that were undone
         self._must_prune = False  # whether an object on one of those paths may be empty now
         self.upcoming = 0  # the sequence number of the next operation
-        self._stamp = 0  # of the change
+        self._stamp = 0  # timestamp of the change
         self._savepoint: _Savepoint | None = None  # if it is nested. Its writes then go to the outermost one
 
     def __enter__(self) -> None:

@@ -14,10 +14,10 @@ from typing import Generic, Protocol, TypeVar
 A = TypeVar("A")
 B = TypeVar("B")
 
-RUN_BYTES = 1 << 20  # of memory; sorting that takes some milliseconds
-ENTRY_OVERHEAD_BYTES = 150  # of the objects of an entry that waits for its run
+RUN_BYTES = 1 << 20  # memory per sorted run; sorting it takes some milliseconds
+ENTRY_OVERHEAD_BYTES = 150  # size of the objects of an entry that waits for its run
 
-_LENGTHS = struct.Struct("<HI")  # of the key and the packed value that follow
+_LENGTHS = struct.Struct("<HI")  # lengths of the key and the packed value that follow
 
 
 class Spool(Protocol):

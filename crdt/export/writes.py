@@ -173,8 +173,8 @@ def _write_text(text: Text, wanted: str) -> None:
 def _write_list(handle: List, current: list[Content], wanted: list[Content]) -> None:
     """Keep the common elements. Between them, edit in place if the counts match, and replace otherwise."""
     runs = common_runs([*map(fingerprint, current)], [*map(fingerprint, wanted)])
-    consumed = 0  # of ``current``
-    done = 0  # of ``wanted``: the list begins with these
+    consumed = 0  # elements of ``current``
+    done = 0  # elements of ``wanted``: the list begins with these
     for old_start, new_start, size in [*runs, (len(current), len(wanted), 0)]:
         if old_start - consumed != new_start - done:
             _delete_range(handle, done, done + old_start - consumed)

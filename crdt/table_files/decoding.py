@@ -15,7 +15,7 @@ SAVE_AS_UTF_8 = 'save it as "CSV UTF-8"'
 OTHER_CODE_PAGE = f"{SAVE_AS_UTF_8}, or name its code page, as in --encoding cp1250"
 WORDS_SHOWN = 5
 HEAD_CHARS = 1 << 20  # in which the header is searched
-OVERLAP = 8  # of two blocks, so that a pattern is also found across their border
+OVERLAP = 8  # adjacent blocks overlap, so that a pattern is also found across their border
 
 # Accented letters, dashes, quotes and the euro sign in UTF-8. In Windows-1252 these bytes spell no word.
 _TYPICAL_UTF_8 = re.compile(rb"\xc3[\x80-\xbf]|\xe2[\x80\x82][\x80-\xbf]")

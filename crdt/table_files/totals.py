@@ -47,7 +47,7 @@ class _Sum:
         self._above = Decimal(0)
         self._last = Decimal(0)
         self._rows = 0
-        self._amounts = 0  # that are not zero
+        self._amounts = 0  # number of amounts that are not zero
         self._is_readable = True
 
     def add(self, rows: Sequence[int], cells: Sequence[str]) -> None:

@@ -27,7 +27,7 @@ ZIP_MARK = b"PK\x03\x04"  # .xlsx, but also .ods and other archives
 OLD_WORKBOOK_MARK = b"\xd0\xcf\x11\xe0"  # .xls, and any workbook with a password
 SHEET_ROWS_MAX = 1 << 20  # as in Excel
 SHEETS_SHOWN = 20
-RATIO_MAX = 100  # of the unpacked size to the file's; ordinary workbooks have about 10
+RATIO_MAX = 100  # unpacked size divided by file size; ordinary workbooks have about 10
 SMALL_BYTES = 32 << 20  # unpacked; below this, any ratio is accepted
 LOADED_BYTES_MAX = 256 << 20  # unpacked, of the parts that openpyxl keeps in memory
 SAVE_AS_XLSX = f"save it as .xlsx without a password, or {SAVE_AS_UTF_8}"
@@ -46,7 +46,7 @@ def read_workbook(source: Source, sheet_name: str | None, cleanup: ExitStack) ->
     spool = cleanup.enter_context(TemporaryFile())  # noqa: SIM115
     count = 0
     width = 0
-    with warnings.catch_warnings(action="ignore"):  # of styles and extensions that openpyxl would not write again
+    with warnings.catch_warnings(action="ignore"):  # warnings on styles and extensions that openpyxl would drop
         for cells in _checked_rows(source, sheet_name):
             pickle.dump(cells, spool)
             count += 1

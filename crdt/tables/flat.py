@@ -42,7 +42,7 @@ from crdt.types.map import Delete, MapStore
 from crdt.types.register import RegisterStore, Write
 
 READ_TOGETHER = 512
-CREATED_BYTES_MAX = 64 << 10  # of the values in one change. With its ids and names, it then always fits a frame
+CREATED_BYTES_MAX = 64 << 10  # size of the values in one change, so that it fits a frame with its ids and names
 DELETED_MAX = 128  # records in one change, which then fits a frame whatever their ids and authors
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -18,7 +18,7 @@ from crdt.tables.mirror_table import MirrorTable, Span
 from crdt.tables.query import Query, Range
 
 GROWTH = 4  # each round of a search examines this many times the rows of the round before
-FIRST_ROWS = 64  # that the first round counts in each span
+FIRST_ROWS = 64  # rows that the first round counts in each span
 
 
 class Lookup:

@@ -16,7 +16,7 @@ from typing import Any
 
 Failure = sqlite3.Error
 SHRINKING = "PRAGMA auto_vacuum = FULL"  # a commit returns the space of deleted rows. It must precede the first write
-BACKLOG_BYTES_MAX = 4 << 20  # of writes that a copy in memory repeats; beyond that, a new copy is quicker
+BACKLOG_BYTES_MAX = 4 << 20  # size of writes that a copy in memory repeats; beyond that, a new copy is quicker
 
 Rows = list[Any]  # the parameters for each run of a statement
 

@@ -25,10 +25,10 @@ from crdt.tables.mirror_database import UNFIT, MirrorDatabase, quoted
 from crdt.tables.model import PlainModel
 from crdt.tables.sql_tables import Column, columns_of
 
-ROWS_TOGETHER = 64  # that one statement inserts, or fetches in a walk downwards
-PARAMETERS_MAX = 999  # of one statement, in SQLite before 3.32
+ROWS_TOGETHER = 64  # rows that one statement inserts, or fetches in a walk downwards
+PARAMETERS_MAX = 999  # SQLite's limit per statement before 3.32
 FREQUENT_ROWS = 1024  # the count of a key with this many rows is kept once a query has asked for it
-ANALYSED_ROWS = 400  # of each SQLite index, for the statistics of its planner; SQLite's manual suggests this number
+ANALYSED_ROWS = 400  # rows sampled per index for the query planner's statistics, as SQLite's manual suggests
 
 Row: TypeAlias = tuple[Any, ...]
 _FIRST_DETAIL = 3  # its place in a row
@@ -47,7 +47,7 @@ class Summary(msgspec.Struct, array_like=True):
 
 
 class Span(NamedTuple):
-    """The rows with ``low <= key < high`` in an indexed column, or with the key ``only``. None is no limit."""
+    """The rows with ``low <= key < high`` in an indexed column, or with the key ``only``. None means no limit."""
 
     column: int
     low: Key | None = None
@@ -210,7 +210,7 @@ class MirrorTable:
         for at, kinds in enumerate(self.summary.kinds if rows else ()):
             for detail, count in Counter(map(itemgetter(_FIRST_DETAIL + 3 * at), rows)).items():
                 if type(detail) is not str or not detail:
-                    raise sqlite3.DatabaseError("one of its rows is damaged")
+                    raise sqlite3.DatabaseError("a row in the table's SQLite copy is damaged")
                 total = kinds.pop(detail[0], 0) + step * count
                 if total:
                     kinds[detail[0]] = total

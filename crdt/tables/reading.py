@@ -72,7 +72,7 @@ def maps_of(doc: DocumentWriter, key: str) -> list[MapStore | None]:
 def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
     """The ids under which there may be a record, in their order. The table may change between two of them.
 
-    A tombstone alone is no record, so it is skipped without being decoded. That of a default stays, for an export.
+    A tombstone alone is not a record, so it is skipped without being decoded. That of a default stays, for an export.
     The emptied lists and counters of a deleted record are skipped too. They stay until garbage is collected.
     """
     table, records, parts = maps_of(doc, key)

@@ -169,7 +169,7 @@ class Rows:
             self._keep_shown(id, current, old, new, self.get(id))
 
     def revert(self, id: str, before: Value, after: Value) -> tuple[Value, Value]:
-        """Undo the change from ``before`` to ``after``, where None is no record. Returns and raises like ``save``."""
+        """Undo the change from ``before`` to ``after``; None means no record. Returns and raises like ``save``."""
         now = self.get(id)
         if before is not None and after is not None:
             stored = self.existing(id).value

@@ -24,9 +24,9 @@ ROWS_MAX = 1_000_000
 RESULT_BYTES_MAX = 64 << 20
 VALUE_BYTES_MAX = 16 << 20
 ROW_BYTES_MAX = 256 << 20  # SQLite builds a whole row before it can be measured, so each column gets a share of this
-PATTERN_BYTES_MAX = 1000  # of LIKE and GLOB, which cannot be interrupted within one value
+PATTERN_BYTES_MAX = 1000  # limits LIKE and GLOB, which cannot be interrupted within one value
 FIELDS_MAX = 600  # an indexed field takes three of SQLite's 2,000 columns
-PROGRESS_STEPS = 1_000_000  # of SQLite's virtual machine between two calls of Python; about 10 ms
+PROGRESS_STEPS = 1_000_000  # SQLite VM instructions between two callbacks to Python; about 10 ms
 NAMES_LISTED = 100  # in an error
 
 _READING = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}

@@ -16,7 +16,7 @@ from msgspec import Meta
 
 from crdt.typed.times import as_base, from_numpy, rebuilt_as, time_base
 
-ARRAY_KINDS = "biufcmMSU"  # of dtypes whose bytes are the whole value: no pointers, and no named fields
+ARRAY_KINDS = "biufcmMSU"  # kinds of dtypes whose bytes are the whole value: no pointers, and no named fields
 
 
 @dataclass(frozen=True, slots=True)

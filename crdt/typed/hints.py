@@ -23,7 +23,7 @@ def annotations_of(owner: Any) -> dict[str, Any]:
 
 
 class Unresolved:
-    """Stands for a name in an annotation that is not defined at run time."""
+    """A stand-in for a name in an annotation that is not defined at run time."""
 
 
 def resolved(annotation: Any, module: dict[str, Any], local: Mapping[str, Any]) -> Any:

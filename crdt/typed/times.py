@@ -16,7 +16,7 @@ _ARGUMENTS: dict[type, tuple[str, ...]] = {
     time: _TIME,
     timedelta: ("days", "seconds", "microseconds"),
 }
-_FINER_UNITS = ("ns", "ps", "fs", "as")  # of numpy, than Python's microseconds
+_FINER_UNITS = ("ns", "ps", "fs", "as")  # numpy units that are finer than Python's microseconds
 
 
 def time_base(cls: type) -> type | None:

@@ -36,7 +36,7 @@ from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, de
 from crdt.types.handle import Number
 from crdt.types.placeholders import default_of
 
-AMOUNT_MAX = (1 << 63) - 1  # of one operation, so that it is a MessagePack integer; totals may be larger
+AMOUNT_MAX = (1 << 63) - 1  # per operation, so that it is a MessagePack integer; totals may be larger
 
 
 class Increment(Op, tag=1):

@@ -142,7 +142,7 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         return None if self.last is None else self.ranked(names)[0]
 
     def others(self, names: ActorTable) -> list[Value]:
-        # A default is meant to be overwritten, so losing one is no conflict.
+        # A default is meant to be overwritten, so losing one is not a conflict.
         written = {raw for _, stamp, raw in self.writes if stamp not in DEFAULT_STAMPS}
         return [unpack(raw) for raw in self.ranked(names)[1:] if raw in written]
 

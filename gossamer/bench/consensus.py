@@ -1,6 +1,6 @@
 """Linearizable puts on three voters, beside three members of etcd. All six are processes with a disk and defaults.
 
-The same code writes to both, in turns: ``kv.put`` on a node that is no voter. One such node has joined the voters, and
+The same code writes to both, in turns: ``kv.put`` on a non-voting node. One such node has joined the voters, and
 the other has ``consensus="etcd://…"`` with etcd's leader first. So on both sides a put goes straight to the leader.
 Bare HTTP requests to that leader show how much of etcd's figure is the work of our backend.
 

@@ -72,7 +72,7 @@ class Removal(Struct, frozen=True):
 
     @property
     def ends_majority(self) -> bool:
-        """Whether one of these members is a voter, and the healthy voters without them are no majority.
+        """Whether one of these members is a voter, and the healthy voters without them are not a majority.
 
         It also holds if that voter is offline already, since it could otherwise have returned.
         """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-MEMBER_CHARS_MAX = 500  # of each error in a group
+MEMBER_CHARS_MAX = 500  # length of each error in a group
 
 
 def summary(error: BaseException) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 MORE = "…"
-PREVIEW_CHARS = 200  # of a value in a list
+PREVIEW_CHARS = 200  # length of a value in a list
 
 
 def excerpt(value: Any, size: int) -> tuple[Any, bool]:

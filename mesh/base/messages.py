@@ -26,22 +26,22 @@ TEXT_CHARS_MAX = 256
 TEXT = Annotated[str, Meta(max_length=TEXT_CHARS_MAX)]
 NUMBER = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
-ENTRIES_MAX = 4096  # of one list in one message; longer ones are sent in several
-RECORDS_MAX = 128  # of members in one message: each costs a signature check, 50 us
+ENTRIES_MAX = 4096  # per list in one message; longer ones are sent in several
+RECORDS_MAX = 128  # member records per message: each costs a signature check, 50 us
 STATEMENTS_MAX = 128  # in one message, for the same reason
 BODY_BYTES_MAX = 256 << 10  # an application's value
-CHUNK_BYTES_MAX = 256 << 10  # of a snapshot
-PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
+CHUNK_BYTES_MAX = 256 << 10  # size of one snapshot chunk
+PARTS_AHEAD = 8  # snapshot parts that are sent before the receiver pulls: 2 MiB
 BLOCK_DATA_BYTES = 16 << 10  # in one ``BlockData``: half a second at 256 kbit/s
-OFFERED_CHUNKS_MAX = 16_384  # of one snapshot; a larger snapshot has larger chunks
+OFFERED_CHUNKS_MAX = 16_384  # per snapshot; a larger snapshot has larger chunks
 OPEN_OFFERS_MAX = 16  # snapshots that a node offers to one peer at a time
 REQUESTED_BLOCKS_MAX = 256  # in one ``BlockRequest``
-FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
-BOX_BYTES_MAX = FRAME_BYTES_MAX - 256  # of a ``Relayed``: all that a link carries, less the other fields
-PATTERNS_MAX = 256  # of one node; with more it asks for all topics
+FRAGMENT_BYTES = 128 << 10  # fragment size for relayed frames
+BOX_BYTES_MAX = FRAME_BYTES_MAX - 256  # size of a ``Relayed``: all that a link carries, less the other fields
+PATTERNS_MAX = 256  # per node; with more it asks for all topics
 REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
-PROBE_INTERVAL_MS_MAX = 600_000  # that a peer may ask for
-ABOUT_BYTES_MAX = 4096  # of the metadata beside a body: see ``mesh.messaging.content.metadata``
+PROBE_INTERVAL_MS_MAX = 600_000  # the longest interval that a peer may ask for
+ABOUT_BYTES_MAX = 4096  # size of the metadata beside a body: see ``mesh.messaging.content.metadata``
 ABOUT = Annotated[bytes, Meta(max_length=ABOUT_BYTES_MAX)]
 
 

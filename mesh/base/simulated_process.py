@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from mesh.transport.base import Env
 from mesh.transport.identity import ED25519, Suite
 
-WORLD_SECRET = "the secret of a world"  # of the nodes that a world spawns, and of those with ``paired=True``
+WORLD_SECRET = "the secret of a world"  # used by nodes that a world spawns, and by those with ``paired=True``
 
 
 class SimulatedProcess(Protocol):

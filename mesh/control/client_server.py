@@ -17,7 +17,7 @@ from mesh.transport.base import Link
 from mesh.transport.identity import NodeId
 
 CLIENTS_MAX = 512  # half of the usual limit of open files; a further client is sent away, and tries another member
-REQUESTS_MAX = 20_000  # of one client at a time, such as waits for tasks; further ones raise ``Busy``
+REQUESTS_MAX = 20_000  # concurrent requests per client, such as waits for tasks; further ones raise ``Busy``
 SILENT_S = 60.0  # a client whose event loop is blocked for longer connects again
 
 

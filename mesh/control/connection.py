@@ -20,7 +20,7 @@ ANSWER_WAIT_S = 30.0  # enough for a busy node; after it, the command reports th
 # new task. Its error names the members that are missing, so it has to come first.
 TASK_WAIT_S = 120.0
 
-END = object()  # of a stream
+END = object()  # marks the end of a stream
 
 
 class Client:

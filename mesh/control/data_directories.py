@@ -94,7 +94,7 @@ def announce(data: Path) -> Path | None:
         make_private_folder(link.parent)
         for other in link.parent.iterdir():
             if other.name.isdigit() and not is_running(int(other.name)):
-                other.unlink(missing_ok=True)  # of a node that was killed
+                other.unlink(missing_ok=True)  # a leftover of a node that was killed
         link.unlink(missing_ok=True)
         make_link(link, resolved)
     except (OSError, ControlError):

@@ -17,7 +17,7 @@ from mesh.transport.base import Lane, Link
 from mesh.transport.upkeep import UpkeepCall
 
 FRAME_BYTES = 256 << 10
-QUEUED_BYTES_MAX = 1 << 30  # of messages that the link has not taken; the session ends beyond it
+QUEUED_BYTES_MAX = 1 << 30  # size of messages that the link has not taken; the session ends beyond it
 PING_S = 1.0
 
 

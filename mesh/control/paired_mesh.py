@@ -97,7 +97,7 @@ def paired_mesh(mesh: str | None = None) -> PairedMesh:
         )
     if stored_members.is_invited(data):
         raise Misused(
-            "this machine's mesh admits by invitation, so each member needs its own",
+            "this machine's mesh is invitation-only, so each member needs its own invitation",
             "use Client() in a program, or start the member with --invite",
         )
     if mesh not in (None, mesh_of(data)):

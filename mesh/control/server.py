@@ -27,7 +27,7 @@ from mesh.transport.tasks import start_later
 CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
 DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read
 CHANNEL = 1  # a connection has one request at a time, so ``CLIENTS_MAX`` bounds the requests too
-ENVELOPE_BYTES = 16  # that a message adds to its request
+ENVELOPE_BYTES = 16  # overhead that a message adds to its request
 OUTDATED = "this command is too old for the node: use the gossamer that started the node"
 
 

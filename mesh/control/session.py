@@ -22,7 +22,7 @@ from crdt.core.root_errors import ValueRefused
 from mesh.control.errors import Refused
 
 WINDOW = 8  # items
-PART_BYTES = 256 << 10  # of a file that is sent as items
+PART_BYTES = 256 << 10  # part size for a file that is sent as items
 MESSAGE_BYTES_MAX = 256 << 20  # a whole space, dumped; larger values belong in blobs
 
 

@@ -43,10 +43,10 @@ from mesh.trust.policy import space_need
 
 T = TypeVar("T")
 
-SPOOL_BYTES_MAX = 1 << 30  # of compressed records; a node without a disk keeps them in memory
+SPOOL_BYTES_MAX = 1 << 30  # size of compressed records; a node without a disk keeps them in memory
 LENGTH_BYTES = 4  # before each part in the spool
 BATCH_RECORDS_MAX = 256  # guess: even if a batch is suddenly ten times as slow as the last, it takes under 0.1 s
-IDS_TOGETHER = 8192  # that an export finds in one call on a thread
+IDS_TOGETHER = 8192  # ids that an export finds in one call on a thread
 REFUSALS_MAX = 20
 REPORT_INTERVAL_S = 0.2
 TABLES_SHOWN = 20

@@ -175,7 +175,7 @@ class Admission:
             error = NeedsUpgrade(error.peer)  # that member cannot read the invitation
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
         self._is_answered.set()
-        # A refusal is no proof, so it counts only from a member that may write, and only until the next link.
+        # A refusal is not proof, so it counts only from a member that may write, and only until the next link.
         if error.reason == "revoked" and error.peer in self._writers() and not self._runtime.dialer.links:
             self._shut_out(True)
 

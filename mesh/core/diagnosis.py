@@ -227,7 +227,7 @@ _Failures = dict[tuple[str, str], _FailedContact]  # by node, or by address if t
 def _failed_contacts(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]) -> _Failures:
     """Collect the dials and the incoming connections that have failed.
 
-    Three cases are no faults: earlier failures with a member that is alive now, silence at the address of a member that
+    Three cases are harmless: earlier failures with a member that is alive now, silence at the address of a member that
     has left, and reaching this node at its ``own`` addresses, which other members in containers may announce too.
     """
     failures: _Failures = {}

@@ -424,7 +424,7 @@ class Context:
     # -- joining -----------------------------------------------------------------------------------------------------
 
     async def wait_for(self, what: Awaited, space: str = "", timeout: float | None = None) -> None:
-        """Wait while ``joining.awaits(what)``, for at most ``timeout`` seconds. Running out of time is no error.
+        """Wait while ``joining.awaits(what)``, for at most ``timeout`` seconds. Running out of time is not an error.
 
         The wait for a "required member" includes that for a "first member", and lasts ``JOIN_S`` by default.
         Afterwards ``joining.misses_mesh()`` shows whether this node can answer for the mesh.

@@ -87,7 +87,7 @@ async def call(
 
 
 class KilledOnCancel(Executor):
-    """Stands for a process in the simulator, which halts the thread of a job when the wait for it is cancelled."""
+    """A stand-in for a process in the simulator, which halts the thread of a job when the wait for it is cancelled."""
 
 
 class ExecutorJobs:

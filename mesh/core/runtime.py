@@ -679,7 +679,7 @@ class Runtime:
             self._on_fault(peer, fault.rule)
             return
         except KindUnknown as unknown:
-            # The peer runs a newer version, which is no fault. It is notified, and the link stays open.
+            # The peer runs a newer version, which is not a fault. It is notified, and the link stays open.
             self._drop(DropReason.UNKNOWN_KIND)
             self._send(peer, UnknownKind(unknown.kind))
             link.consumed(lane, len(raw))

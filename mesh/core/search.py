@@ -28,7 +28,7 @@ from mesh.transport.errors import WrongSecret
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
-POLL_S = 0.01  # of a call that waits for the joining state
+POLL_S = 0.01  # polling interval of a call that waits for the joining state
 TICK_S = 0.25  # the longest interval at which a new node checks whether to extend its search
 TICK_NS = int(TICK_S * SECOND)
 ASK_S = 0.1  # between requests to the neighbours
@@ -167,7 +167,7 @@ class Search:
             self._warn_of_other_secret()
 
     def _warn_of_other_secret(self) -> None:
-        # This is no error, because meshes with one name and different secrets may share a network.
+        # This is not an error, because meshes with one name and different secrets may share a network.
         was_refused = WrongSecret.reason in self._runtime.dialer.refused
         if was_refused and self.met_at is None and self._joining.state == "alone":
             log.warning(OTHER_SECRET)

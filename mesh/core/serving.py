@@ -39,7 +39,7 @@ READ_BYTES = 64 << 10  # from the journal at a time, per peer
 TURN_BYTES = 256 << 10  # sent to a peer before the loop gets a turn: a few milliseconds
 FRAME_EXTRA_BYTES = 1 << 10  # added to the size of each frame, since small ones cost time by their number
 PULL_TIMEOUT_NS = 30 * SECOND  # a transfer without a pull ends after this time; the next request starts it again
-ANSWERS_MAX = 4 * OPEN_OFFERS_MAX  # that wait for one peer; its further requests are ignored, and time out
+ANSWERS_MAX = 4 * OPEN_OFFERS_MAX  # responses that wait for one peer; its further requests are ignored, and time out
 OFFERS_SINCE = 5  # the first version of the protocol with ``SnapshotOffer``
 
 

@@ -89,7 +89,7 @@ class Timers:
     def _fire(self, key: Hashable, due: int, skipped_before: int) -> None:
         self._timers.pop(key, None)
         now = self._env.mono()
-        # Time that the simulator has skipped is no delay.
+        # Time that the simulator has skipped is not a delay.
         if now - due > LATE_NS and due >= self._late_until and skipped_ns(self._env) == skipped_before:
             self._late_until = now
             if now - due >= STALL_NS:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 SEPARATOR = "\0"  # between a name and the number of its stream
 GENERATION_MAX = 999_999
-SUFFIX_BYTES_MAX = 7  # of the separator and the number together
+SUFFIX_BYTES_MAX = 7  # size of the separator and the number together
 
 
 def read_stream(stream: str) -> tuple[str, int]:

@@ -81,7 +81,7 @@ class JoinBatches:
         self._next_at = now + min(INTERVAL_NS_MAX, self._table.size * INTERVAL_PER_MEMBER_NS)
 
     def _may_wait(self, peer: NodeId, raw: bytes) -> bool:
-        """Whether ``raw`` is the record of a new member that is no neighbour."""
+        """Whether ``raw`` is the record of a new member that is not a neighbour."""
         try:
             node = decode(peer, raw).node
         except PeerFault:

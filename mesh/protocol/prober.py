@@ -124,7 +124,7 @@ class LinkWatch:
         self.due = now  # when its timer should fire
         self.nudged = now - (1 << 62)  # when the peer was last sent the rumour about itself
         self.stage = QUIET
-        self.number = 0  # of this node's last probe
+        self.number = 0  # sequence number of this node's last probe
         self.probed_at = now  # when that was sent
         self.unanswered_since = now  # when the first probe since ``heard`` was sent
         self.own_pace = Pace()  # as last sent
@@ -188,7 +188,7 @@ class Prober:
         self.watches = watches
         self.health = 0  # Lifeguard's local health score: 0 is healthy, and timeouts are multiplied by 1 + health
         self._health_min = 0
-        self._number = 0  # of the last probe or inquiry
+        self._number = 0  # sequence number of the last probe or inquiry
         self._successor: NodeId | None = None
 
     def number(self) -> int:

@@ -33,7 +33,7 @@ ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 # The size of the caches of decoded and verified records, 8 MB at most. All nodes of a process share them, so a
 # simulated mesh checks each record only once.
 SHARED_MAX = 2048
-BOOT_PREFIX_BYTES = 4  # of the random id of a process, which exposes a copied key: see ``core/second_process.py``
+BOOT_PREFIX_BYTES = 4  # prefix of a process's random id, which exposes a copied key: see ``core/second_process.py``
 INCARNATION_MAX = 1 << 62  # far above any real one, and low enough that a refutation can still be encoded
 
 Status: TypeAlias = Literal["", "stopping", "full"]
@@ -58,7 +58,7 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     keeping: Any = "yes"
 
 
-_DEFAULTS = (False, b"", "", "yes")  # of the fields that may be left out
+_DEFAULTS = (False, b"", "", "yes")  # defaults of the fields that may be left out
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Body)
 

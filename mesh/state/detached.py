@@ -36,10 +36,10 @@ from mesh.transport.system import at_fork, files
 if TYPE_CHECKING:
     from mesh.state.disk.read_only import ReadOnlyDatabase
 
-RESIDENT_BYTES_MAX = 4 << 20  # of the blocks that a node keeps in memory, in all spaces; about 60,000 small records
+RESIDENT_BYTES_MAX = 4 << 20  # size of the blocks in a node's memory, across all spaces; about 60,000 small records
 LENT_NS = 600 * SECOND  # guess: how long the workers of a pool read what they had at their fork
 PINS_MAX = 4  # versions of one space that are kept for forked children
-SAVED_BYTES_MAX = 4 << 20  # of deleted blocks that a stopped space keeps in memory; beyond it, all go into a spool
+SAVED_BYTES_MAX = 4 << 20  # size of deleted blocks that a stopped space keeps in memory; beyond it, all go into a spool
 
 FORKED = (
     "this process was forked from that of the node, which has replaced them on disk since. "
@@ -218,7 +218,7 @@ class _StoppedDirectory:
 
     def __init__(self, database: ReadOnlyDatabase) -> None:
         self.database = database
-        self.storage: Storage | None = None  # that of the next node, while it runs
+        self.storage: Storage | None = None  # the next node's storage, while it runs
         self._spaces: list[weakref.ref[_DetachedSpace]] = []
 
     @classmethod

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from mesh.state.base.services import Services
 
 KEY_BYTES_MAX = 512
-UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # of the keys and values in one commit, since all other commits wait for it
+UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # size of the keys and values in one commit, since all other commits wait for it
 RECORDS_PER_TURN = 64  # records that a scan reads before it yields to the event loop
 NAMED_KEYS_MAX = 5  # damaged keys that an error lists
 

@@ -57,7 +57,7 @@ class AdminKey:
     def create(
         cls, mesh: str, entropy: Entropy, suite: Suite = ED25519, lifetime_ms: int = WEEK_MS
     ) -> tuple[AdminKey, AdminKey]:
-        """Found a new mesh, and return its administrator's key and its spare key."""
+        """Create a new mesh, and return its administrator's key and its spare key."""
         seed = entropy(KEY_BYTES)
         spare = entropy(KEY_BYTES)
         chain = [sign(Identity(spare, suite), b"", Charter(mesh, Identity(seed, suite).id, lifetime_ms))]

@@ -46,8 +46,8 @@ IDLE_S = 0.2  # a sleep of at least this length gets a low weight, since faults 
 # has finished some work.
 RESTS_S = (0.0, 0.0, 2.0)
 # The places of a machine share its strikes in proportion to their weights. The usual weight is 1.
-AFTER_CHANGE_WEIGHT = 2.0  # of the place after a write or a commit, where half of some work is stored
-LOW_WEIGHT = 0.25  # of a long sleep, of the beginning of a wait, and of a place that was struck before
+AFTER_CHANGE_WEIGHT = 2.0  # weight of the place after a write or a commit, where half of some work is stored
+LOW_WEIGHT = 0.25  # weight of a long sleep, of the beginning of a wait, and of a place that was struck before
 # One line may make several round trips, as when a driver logs in and prepares a statement. Each reply is a place, or
 # only the first would ever be struck.
 ROUND_TRIPS_MAX = 4

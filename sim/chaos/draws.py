@@ -149,10 +149,10 @@ FOCUSED: Sequence[Aims] = (
     PARTITIONS,
     RESETS,
 )
-FOCUS_CHANCE = 0.6  # that a seed is focused, in a world without hosts
+FOCUS_CHANCE = 0.6  # probability that a seed is focused, in a world without hosts
 HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entries of ``FOCUSED`` apply
-UNAIMED_CHANCE = 0.3  # that a focused seed also has faults of its class at random times
-ONE_VICTIM_CHANCE = 0.6  # that all aimed faults hit one machine, while the others continue to send it work
+UNAIMED_CHANCE = 0.3  # probability that a focused seed also has faults of its class at random times
+ONE_VICTIM_CHANCE = 0.6  # probability that all aimed faults hit one machine, while the others continue to send it work
 
 
 def draw_plan(

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from sim.node import SimNode
     from sim.world import World
 
-WRITES_PER_S = 2.0  # of each client
+WRITES_PER_S = 2.0  # per client
 WRITES_AT_A_TIME = 2
 LOOK_EVERY_S = 0.25
 

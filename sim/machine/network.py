@@ -75,7 +75,7 @@ class Path:
         self.source = network.seed.source(f"{scope}/{self.name}")
         self.dials = 0  # connections opened so far, which numbers them in the trace
         self.frames = 0  # sent on connections
-        self.bytes = 0  # of those frames
+        self.bytes = 0  # total size of those frames
         self._version = -1  # ``network.version`` at the last call of ``_select_rules``
         self._rules: list[Rule] = []  # the rules that cover this path
         self._partitions: list[Rule] = []  # those among them that may sever it

@@ -31,8 +31,8 @@ from sim.process.stand_ins import Function, stand_in
 from sim.sockets.loop import descriptor_of
 
 LOCK_POLL_S = 0.01
-LOCKING_TRIES = 10  # of ``msvcrt.locking``, a second apart
-SHOWN_BYTES_MAX = 120  # of a write, in the report
+LOCKING_TRIES = 10  # tries of ``msvcrt.locking``, a second apart
+SHOWN_BYTES_MAX = 120  # how much of a write the report shows
 _LOCKS: Any = import_module("fcntl" if find_spec("fcntl") else "msvcrt")
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _EXCLUSIVE = os.O_CREAT | os.O_EXCL

@@ -66,7 +66,7 @@ def _wait_for_lock(scheduler: Scheduler, lock: Any, acquire: Function, seconds: 
 def _check_for_deadlock(first: SimThread) -> None:
     """Fail the run if ``first`` closes a cycle of threads that wait for each other's locks.
 
-    A thread that waits for a lock which it holds itself is no deadlock, since another thread may release a plain lock
+    A thread that waits for a lock that it holds is not deadlocked, since another thread may release a plain lock
     to wake it.
     """
     chain: list[SimThread | None] = [first]

@@ -354,7 +354,7 @@ def _temporary_names(scheduler: Scheduler, original: Function) -> Any:
 
 
 def _with_real_paths(*parameters: str) -> Callable[..., Any]:
-    """Translate the paths for a function in C. ``parameters`` names its first ones, with "" for any that is no path."""
+    """Translate the paths for a function in C. ``parameters`` names its first ones, with "" for each non-path."""
 
     def call(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
         def real(name: str, value: Any) -> Any:

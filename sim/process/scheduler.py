@@ -193,9 +193,9 @@ class SimThread:
         self.polls = 0  # in this turn
         self.joining: dict[SimThread, None] = {}  # the threads that wait for its end
         self.interruptions: list[Callable[[], object]] = []  # handlers of signals, which run where it blocks
-        self.async_error: type[BaseException] | None = None  # of ``PyThreadState_SetAsyncExc``
-        self.signal_mask: frozenset[int] = frozenset()  # of ``signal.pthread_sigmask``
-        self.event_loop: asyncio.AbstractEventLoop | None = None  # of ``asyncio.set_event_loop``
+        self.async_error: type[BaseException] | None = None  # set by ``PyThreadState_SetAsyncExc``
+        self.signal_mask: frozenset[int] = frozenset()  # set by ``signal.pthread_sigmask``
+        self.event_loop: asyncio.AbstractEventLoop | None = None  # set by ``asyncio.set_event_loop``
         self._globals: AbstractContextManager[object] = nullcontext() if process is None else process.globals
         self._is_woken = False  # whether its next turn is scheduled
         self._unwinds = 0  # how often it has tried to wait since the world was closed

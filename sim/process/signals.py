@@ -49,7 +49,7 @@ class Signals:
         self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
         self.received: set[int] = set()
         self.pending: set[int] = set()  # those that all threads have blocked
-        self.wakeup_descriptor = -1  # of ``signal.set_wakeup_fd``
+        self.wakeup_descriptor = -1  # set by ``signal.set_wakeup_fd``
         self.before_joining: list[partial[object]] = []  # libraries stop their threads with these
         self.at_exit: list[partial[object]] = []
 

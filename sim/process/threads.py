@@ -18,7 +18,7 @@ from sim.process.unwinding import WorldEnded
 
 T = TypeVar("T")
 
-POOL_SIZE = 32  # of a pool without ``max_workers``; Python's default depends on the cores of the real machine
+POOL_SIZE = 32  # size of a pool without ``max_workers``; Python's default depends on the cores of the real machine
 
 
 @stand_in(time, "sleep")

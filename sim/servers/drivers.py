@@ -33,7 +33,7 @@ def simulate_drivers(world: ServerServices) -> None:
 
     def on_end() -> None:
         for name in ("psycopg", "psycopg2"):
-            world._ambient.warnings.pop(name, None)  # that the driver is not simulated
+            world._ambient.warnings.pop(name, None)  # the warning that the driver is not simulated
 
     def after_end() -> None:
         libpq.schedulers.remove(world.scheduler)

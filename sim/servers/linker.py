@@ -18,10 +18,10 @@ from typing import NamedTuple
 from sim.base.errors import SimError
 
 _ELF_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
-_HEADER = struct.Struct("<40xQ12xH")  # of Elf64_Ehdr: e_shoff, e_shnum
-_SECTION = struct.Struct("<4xI16xQQI20x")  # of Elf64_Shdr: sh_type, sh_offset, sh_size, sh_link
-_RELOCATION = struct.Struct("<Q4xI8x")  # of Elf64_Rela: r_offset, and the symbol in r_info
-_SYMBOL = struct.Struct("<I2xH16x")  # of Elf64_Sym: st_name, st_shndx
+_HEADER = struct.Struct("<40xQ12xH")  # fields of Elf64_Ehdr: e_shoff, e_shnum
+_SECTION = struct.Struct("<4xI16xQQI20x")  # fields of Elf64_Shdr: sh_type, sh_offset, sh_size, sh_link
+_RELOCATION = struct.Struct("<Q4xI8x")  # fields of Elf64_Rela: r_offset, and the symbol in r_info
+_SYMBOL = struct.Struct("<I2xH16x")  # fields of Elf64_Sym: st_name, st_shndx
 _SHT_RELA = 4
 
 libc = ctypes.CDLL(None, use_errno=True)

@@ -35,7 +35,7 @@ LOG_BYTES_SHOWN = 1000
 _WALL, _MONOTONIC, _TURN, _RANDOM, _NEWEST_SESSION, _COLLECTING = range(6)  # the fields of ``struct shared``
 _SHARED_BYTES = 5 << 20
 _NOTICE = struct.Struct("qqqq")
-_TCP_OPTION = 1  # of ``enum kind``
+_TCP_OPTION = 1  # a value of ``enum kind``
 _ANY_PROCESS = 0
 
 
@@ -45,7 +45,7 @@ class Session:
 
     number: int
     socket: socket.socket
-    tcp_options: dict[int, int] = field(default_factory=dict)  # that the server has set since the last delivery
+    tcp_options: dict[int, int] = field(default_factory=dict)  # options that the server has set since the last delivery
     unsent: bytearray = field(default_factory=bytearray)
     received: bytearray = field(default_factory=bytearray)
     has_ended: bool = False  # whether the server has closed it

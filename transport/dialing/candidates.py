@@ -16,7 +16,7 @@ from msgspec import Struct, field
 from ..base import SECOND, Timer
 from ..identity import NodeId
 
-ADDRESSES_MAX = 16  # of one candidate: a multi-homed host has fewer
+ADDRESSES_MAX = 16  # addresses of one candidate: a multi-homed host has fewer
 
 Key: TypeAlias = NodeId | str  # a node, or an address of which nothing else is known
 

@@ -424,7 +424,7 @@ class Dialer:
         if refusal.is_clone and not self._links:
             self._set_clone(True)
         if refusal.reason == "declined" and refusal.detail == "crossed" and not attempt.round.is_over:
-            # This is no failure, since another connection to this peer has won. Dial again in case it never comes up.
+            # This is not a failure: another connection to this peer has won. Dial again in case it never comes up.
             candidate.note(attempt.address, "crossed", "", now)
             self._rounds.free(attempt)
             self._rounds.stop(candidate.key)

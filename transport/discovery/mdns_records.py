@@ -29,7 +29,7 @@ HOST_TTL_S = 120
 OTHER_TTL_S = 4500
 LEGACY_TTL_S = 10
 INSTANCES_MAX = 256  # whose records are kept for one interface; the oldest is dropped first
-ADDRESSES_MAX = 16  # of one instance
+ADDRESSES_MAX = 16  # addresses of one instance
 
 # Known instances are listed in later questions, so accept only names that can certainly be encoded again.
 _INSTANCE = re.compile(rf"[a-z0-9-]{{1,63}}\.{re.escape(SERVICE)}")

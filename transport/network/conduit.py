@@ -170,7 +170,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         while not self._ended.done():
             try:
                 message = await self._socket.receive()
-            except TimeoutError:  # of TCP; aiohttp returns all other errors as messages
+            except TimeoutError:  # a TCP timeout; aiohttp returns all other errors as messages
                 self._end("connection lost")
             if self._ended.done():
                 return
@@ -240,7 +240,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
 
 
 def _ignore(*_: object) -> None:
-    """Stands for the callbacks before there is an owner, and after the end."""
+    """A stand-in for the callbacks before there is an owner, and after the end."""
 
 
 def printable(text: str) -> str:

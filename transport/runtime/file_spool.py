@@ -28,8 +28,8 @@ class FileSpool(Spool):
         super().__init__()
         self._directory = directory
         self._file: IO[bytes] | None = None
-        self._size = 0  # of all parts
-        self._written = 0  # of the parts that are completely in the file
+        self._size = 0  # total size of all parts
+        self._written = 0  # size of the parts that are completely in the file
         self._measured = 0  # the size up to which the volume is known to have space
         self._has_failed = False  # writing has failed, so all further parts stay in memory
 

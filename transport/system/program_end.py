@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
 GRACE_S = 5.0  # the least time for other threads, after Ctrl-C
-OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
+OWN_PREFIX = "gossamer-loop"  # name prefix of the threads that work for a node, and must not keep it running
 INTERRUPTED = "the program was interrupted with Ctrl-C"
 
 log = logging.getLogger("gossamer")

@@ -16,7 +16,7 @@ if sys.platform == "win32":
     from . import jobs, win32
 
 HANG_UP = 1  # the number of SIGHUP
-CLOSING_GRACE_S = 1.0  # of the five seconds after which Windows kills the processes of a closed console
+CLOSING_GRACE_S = 1.0  # part of the five seconds after which Windows kills the processes of a closed console
 _CLOSING_WAIT_S = 60.0
 _BREAK_EVENT = 1
 _CLOSE_EVENT = 2

@@ -125,7 +125,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     fields = {"space": done["space"], "dry_run": dry_run, "confirm": confirmation_of(done), "timeout": done["timeout"]}
     if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
         del fields["space"]
-    size = 0 if str(file) == "-" else file.stat().st_size  # that of a pipe is unknown
+    size = 0 if str(file) == "-" else file.stat().st_size  # the size of a pipe is unknown
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
         try:
             losses, restored = _import(client, source, size, fields)

@@ -42,7 +42,7 @@ def is_opposite(entry: ConfigEntry) -> bool:
 
 
 class Keys:
-    """The keys of some options, and of all settings. The settings are imported only when a key is no option."""
+    """The keys of some options, and of all settings. The settings are imported only when a key is not an option."""
 
     def __init__(self, options: Iterable[str]) -> None:
         self._options = {key: key for key in options}

@@ -41,7 +41,7 @@ def read_key(path: Path, mesh: str | None = None, *, is_spare: bool = False) -> 
             f"{path} is the spare key", f"make a new key with it: gossamer admin replace --spare {path} --key NEW"
         )
     if is_spare and not key.is_spare:
-        raise Misused(f"{path} is not the spare key", "`gossamer admin create` wrote that to a second file")
+        raise Misused(f"{path} is not the spare key", "use the .spare file that `gossamer admin create` wrote")
     if mesh not in (None, key.mesh):
         raise Misused(f"{path} is the key of the mesh {key.mesh!r}, not of {mesh!r}", "leave out --mesh")
     if path.is_file() and (remedy := how_to_hide(path)):

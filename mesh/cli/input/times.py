@@ -49,8 +49,8 @@ def read_duration_ms(typed: str, option: str) -> int:
 
 
 def duration_s(text: str) -> float | None:
-    """Return the seconds of a text such as 1d12h, or None if it is no duration."""
-    text = text if text.endswith("M") else text.lower()  # which may be meant as months
+    """Return the seconds of a text such as 1d12h, or None if it is not a duration."""
+    text = text if text.endswith("M") else text.lower()  # an upper-case M may mean months
     parts = _PART.findall(text)
     if parts and not _PART.sub("", text) and all(unit in UNITS_S for _, unit in parts):
         return sum(float(number) * UNITS_S[unit] for number, unit in parts)

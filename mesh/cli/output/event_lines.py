@@ -41,7 +41,7 @@ TRANSIENT = frozenset(
     ("selfie", "unexpected-peer", "declined", "closed", "handshake-timeout")
 )  # refusals that need no action
 NAMES_MAX = 4096  # as many as a node remembers members
-REFUSED_MAX = 256  # of the peers whose refusal was shown once
+REFUSED_MAX = 256  # how many peers are remembered, so that each refusal is shown once
 
 
 class EventPrinter:

@@ -27,9 +27,9 @@ from mesh.transport.system import at_fork
 
 ECS_VERSION = "8.11.0"
 BEGINNING = '{"@timestamp":'
-TEXT_CHARS_MAX = 30_000  # of a field; a longer text loses its middle
+TEXT_CHARS_MAX = 30_000  # length of a field; a longer text loses its middle
 BEGUN_MAX = 200  # lines without an end; beyond that the oldest is written as it is
-DEPTH_MAX = 30  # of data that is no JSON as it is; deeper parts are left out
+DEPTH_MAX = 30  # nesting depth of data that needs conversion to JSON; deeper parts are left out
 USUAL = frozenset({*vars(logging.makeLogRecord({})), "message", "asctime", "color_message", FIELDS})
 
 Printer: TypeAlias = "asyncio.Task[Any] | threading.Thread"

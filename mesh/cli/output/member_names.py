@@ -8,7 +8,7 @@ from mesh.base.escaping import escape
 from mesh.control.connection import Client
 from mesh.control.errors import ControlError
 
-ID_LETTERS = 51  # that identify the node: in the text of an actor, the 52nd includes a bit of its log id
+ID_LETTERS = 51  # letters that identify the node: in the text of an actor, the 52nd includes a bit of its log id
 
 
 class MemberNames:

@@ -12,7 +12,7 @@ from mesh.base.escaping import escape, escape_lines
 from mesh.cli.output.values import show, show_lines, to_json
 from mesh.transport.system.console import is_same_output
 
-STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # of a member's state, on a terminal
+STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # terminal style by member state
 
 
 class Output:

@@ -15,10 +15,10 @@ from mesh.base.escaping import escape_lines
 from mesh.transport.system import aside
 from mesh.transport.system.console import write_some
 
-BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a slow reader
+BACKLOG_BYTES_MAX = 1 << 20  # size of lines that wait for a slow reader
 FLUSH_S = 1.0  # how long the exit waits for the remaining output
 WAIT_S = 0.25  # the longest wait for one line; a guess, above the time for which a busy machine holds up a thread
-WAIT_SHARE = 0.05  # of the time, for all such waits together
+WAIT_SHARE = 0.05  # fraction of the time, for all such waits together
 
 
 Lines = tuple[bytes, int]  # the data, and how many lines are lost if it cannot be written

@@ -11,7 +11,7 @@ from typing import Any
 
 from mesh.base.escaping import escape as escape
 
-DEPTH_MAX = 64  # of what is read or shown here; replicated values are bounded tighter, by the protocol
+DEPTH_MAX = 64  # nesting depth of what is read or shown here; replicated values are bounded tighter, by the protocol
 
 _HARMLESS = re.compile("([\n\t\xa0\u2000-\u200a\u200c\u200d\u202f\u205f\u3000])")
 

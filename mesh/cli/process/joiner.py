@@ -20,12 +20,12 @@ SEARCH_S = 20.0  # guess: multicast discovery repeats its query within 10 s, and
 OTHERS_S = 5.0  # after a refusal: another member of this network may show the code
 GATHER_S = 1.5  # after the first offer, for those of other members: a responder of mDNS may wait for a second
 ANSWER_S = 10.0  # for a dial, and for each message
-ADDRESSES_MAX = 64  # that are dialled; any host of the network can announce some
+ADDRESSES_MAX = 64  # addresses that are dialled; any host of the network can announce some
 UNREAD_MAX = 2  # a member sends one message at a time, and perhaps a refusal after it
 REPORTED_MAX = 4  # members that an error names
 
 NEW_CODE = "get a new one on the member: gossamer pair"
-# By the member's reason word. If several members have refused, they are reported in this order.
+# Keyed by the reason code. If several members have refused, they are reported in this order.
 CAUSES = {
     "unrelated": (
         "{detail} has data, and has never met the member at {address}",

@@ -65,7 +65,7 @@ STILL_RUNNING = (
     f"the node has stopped; waiting up to {LINGER_S:g} s for a function that still runs. "
     "A second Ctrl-C or SIGTERM ends it"
 )
-LEFT_NAMED_MAX = 10  # of the functions and threads that the process ends with
+LEFT_NAMED_MAX = 10  # how many functions and threads are named if they still run at exit
 OPEN_WARNING = "--open: anyone who can reach this node can join, and read and write everything"
 
 

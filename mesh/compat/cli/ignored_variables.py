@@ -26,7 +26,7 @@ from mesh.control.errors import Misused
 from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.system.files import sync_folder
 
-FIRST_FORMAT = 4  # of the releases that read these variables
+FIRST_FORMAT = 4  # first data format of the releases that read these variables
 DEFAULT_MESH = "default"
 
 

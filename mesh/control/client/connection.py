@@ -18,7 +18,7 @@ from mesh.control.session import Channel, Lost
 from mesh.core.control_request import NoSuchRequest
 from mesh.transport.identity import NodeId
 
-TRIES_MAX = 8  # of one request, whose members keep failing
+TRIES_MAX = 8  # tries per request while members keep failing
 
 
 class Request(Protocol):

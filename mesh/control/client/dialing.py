@@ -15,7 +15,7 @@ from mesh.trust.gate import Gate
 DIAL_S = 5.0  # for one address, and as long for its handshake
 NEXT_S = 0.25  # the next address is tried after this time, while the others go unanswered (RFC 8305)
 
-REMEDIES = {  # of refusals that trying again does not change
+REMEDIES = {  # for refusals that a retry does not change
     "wrong-mesh": "it belongs to another mesh; give the name of that one",
     "wrong-secret": "its secret is different, or only one side has a secret",
     "wrong-version": "it runs a release without clients; upgrade it, or name another member",

@@ -41,7 +41,7 @@ class Conversations:
 
     def __init__(self, context: Context) -> None:
         self._space = context.space(SPACE)
-        self._count = 0  # of values that were written
+        self._count = 0  # number of values that were written
         self._locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()  # bounded by the open requests
 
     def id_of(self, info: RequestInfo, context_id: str) -> str:

@@ -22,7 +22,7 @@ POLL_MAX_S = 2.0  # the pause doubles up to this
 LINGER_S = 1.0  # for more events after a task has ended or asked: some agents keep the stream open
 OUTAGE_S = 20.0  # how long questions about a task are repeated while they fail; less than a call's default timeout
 PASSING = (408, 429, 500, 502, 503, 504)  # statuses after which the same request may succeed
-DATA_CHARS_MAX = 1000  # of the data of an error, in its text
+DATA_CHARS_MAX = 1000  # length of the data of an error, in its text
 
 log = escaping_logger("gossamer.gateway")
 
@@ -95,7 +95,7 @@ def _is_passing(failed: A2AError) -> bool:
 def keep_error_data(client: Client) -> None:
     """Make the text of each JSON-RPC error end with its ``data``. The SDK drops that, and has no option for it."""
     transport: Any = getattr(client, "_transport", None)
-    transport = getattr(transport, "_base", transport)  # that of a tenant wraps another
+    transport = getattr(transport, "_base", transport)  # a tenant's transport wraps another
     if (create := getattr(transport, "_create_jsonrpc_error", None)) is not None:
         transport._create_jsonrpc_error = lambda error: create(_with_data(error))
 

@@ -80,7 +80,7 @@ class Output:
         return was_empty or len(self._texts) < count
 
     def add_value(self, id: str, parts: list[Part], step_try: StepTry | None) -> bool:
-        """Add a value that is no text. Returns False if it only repeats one of an earlier run."""
+        """Add a value that is not text. Returns False if it only repeats one of an earlier run."""
         if self._earlier and self._values[self._earlier[0]] == parts:
             self._earlier.popleft()
             return False

@@ -12,9 +12,9 @@ from a2a.utils.errors import InvalidParamsError, TaskNotFoundError
 from mesh.core.node import CoreNode
 from mesh.extensions.a2a.task_origins import SPACE
 
-TARGETS_MAX = 10  # of one task
-TOTAL_MAX = 10_000  # of all tasks
-BYTES_MAX = 8 << 10  # of one, its token included
+TARGETS_MAX = 10  # per task
+TOTAL_MAX = 10_000  # across all tasks
+BYTES_MAX = 8 << 10  # size of one target, including its token
 KEY = "push/"
 AFTER = "after-"  # a page token is this, and the id of the last target of the page before
 

@@ -17,7 +17,7 @@ from mesh.messaging.content.part import Part
 
 WORKING = frozenset({TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING})
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
-ERROR_CHARS_MAX = 1000  # of the artifacts of a failed task, in its error
+ERROR_CHARS_MAX = 1000  # length of the artifacts of a failed task, in its error
 
 log = escaping_logger("gossamer.gateway")
 

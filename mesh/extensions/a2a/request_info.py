@@ -28,7 +28,7 @@ from mesh.extensions.http.numbers import Rounded, with_integers
 from mesh.extensions.http.proxies import public_url
 from mesh.extensions.http.request_checks import CALLER
 
-VERSION = "1.0"  # of the protocol A2A
+VERSION = "1.0"  # the A2A protocol version
 LEGACY = "0.3"  # its earlier version
 SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
 TARGET = "gossamer.a2a_target"  # the key of the ``Target`` in a request's scope

@@ -32,11 +32,11 @@ from mesh.transport.identity import NodeId
 PREFIX = "stream-"
 REQUEST = "mesh/a2a-stream"
 FOLLOW = "mesh/a2a-stream/follow"
-NODE_CHARS = 16  # of the node's id, in that of a task
+NODE_CHARS = 16  # how much of the node's id a task id contains
 ASK_S = 10.0  # for an answer of that node
 ENDED_MAX = 100  # ended streams that a node remembers; the oldest is forgotten
 OUTPUT_BYTES_MAX = 128 << 10  # longer output is only streamed, and the task has a remark in its metadata
-BACKLOG_BYTES_MAX = 16 << 20  # of events that one subscriber has not read; beyond it, the subscriber gets an error
+BACKLOG_BYTES_MAX = 16 << 20  # size of events that one subscriber has not read; beyond it, the subscriber gets an error
 PIECE_BYTES = 128 << 10  # an event travels in pieces, since it may be larger than a message between nodes
 
 

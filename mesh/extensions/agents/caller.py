@@ -45,13 +45,13 @@ from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
-SUBSET_ABOVE = 64  # of more providers, a node prefers a subset of its own
+SUBSET_ABOVE = 64  # with more providers than this, a node prefers its own subset
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
 LAST_ROUND_S = 0.2  # a call stops waiting this long before its deadline, so that the last refusals arrive in time
 STEP_WAIT_MAX_S = 3600.0  # for a call without a timeout: the steps that wait may hold the very slots that they need
 PAUSE_UNIT_S = 0.5  # see ``Breakers``; the longest pause is then about half of a call's default timeout
-RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
+RETRIES = 2  # retries of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 
 Key = tuple[NodeId, str]  # a provider: its node, and the agent there
@@ -68,7 +68,7 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     conversation: Conversation | None = None
     is_external: bool = False  # for a client or a command, which may call all agents
     acting_for: str = ""  # see ``Ask``
-    folder_versions: Container[str] | None = None  # that a job accepts: see ``JobVersions``
+    folder_versions: Container[str] | None = None  # versions that a job accepts: see ``JobVersions``
 
     def is_outdated(self, entry: AgentEntry) -> bool:
         return self.folder_versions is not None and entry.folder_version not in self.folder_versions
@@ -106,7 +106,7 @@ class _Attempts:
     repeated: int = 0
     is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
     assignment: Assignment | None = None
-    step_try: CurrentTry | None = None  # that makes the call
+    step_try: CurrentTry | None = None  # the try that makes the call
     waits_until: float = -inf  # while providers are full
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
     rounds: int = 0  # in which they were

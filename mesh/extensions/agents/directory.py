@@ -4,9 +4,9 @@ A record changes only when a node's agents do, which is rare. Liveness comes fro
 stored, and load is reported in answers. So idle agents cost nothing. A record is valid only if the node that it
 describes wrote it. Each private namespace has such a space of its own.
 
-A space keeps something of every node that ever wrote to it, and each new member fetches that. So once most writers have
-gone, one member drops the space, and each node writes its record to the next generation. That takes one write for each
-live node after at least as many have gone.
+A space keeps metadata for every node that ever wrote to it, which each new member fetches. So once most writers have
+left, one member drops the space, and each node writes its record to a new, empty *generation* of it. That costs one
+write per live node, and happens only after at least as many nodes have left.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import Upkeep
 
-GONE_LOGS_MIN = 32  # fewer logs of nodes that have gone are not worth a new generation (a guess: they take 30 kB)
+GONE_LOGS_MIN = 32  # fewer logs of departed nodes are not worth a new generation (a guess: they take 30 kB)
 ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most partitions and restarts are shorter)
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
@@ -250,7 +250,7 @@ class Directory:
                             section.space.delete(str(node))
 
     def _should_renew(self) -> bool:
-        """Whether most logs of ``SPACE`` are of nodes that have gone, and this is the first live node with a record.
+        """Whether most logs of ``SPACE`` belong to departed nodes, and this is the first live node with a record.
 
         A node that is alone may be cut off, so it counts only those that have left.
         """

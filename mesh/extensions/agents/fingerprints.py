@@ -1,4 +1,4 @@
-"""The fingerprint of a task's code, by which a replay knows whether a deploy lies between it and the record."""
+"""Hashes a task's code, so that a replay can detect whether the code changed after the journal was written."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from typing import Any, NamedTuple
 
 from mesh.extensions.agents.digests import digest
 
-FUNCTIONS_MAX = 64  # that one fingerprint follows through closures
+FUNCTIONS_MAX = 64  # functions that one fingerprint follows through closures
 
 
 class Fingerprint(NamedTuple):
     """Two digests of the module of a function, and of the data that is bound to the function now.
 
-    ``tree`` has the module's syntax tree, and leaves out bound texts and paths, which are often settings of a machine.
-    ``text`` has its source and all bound data. Records of format 4 have only that one.
+    ``tree`` covers the module's syntax tree, and omits bound strings and paths, which often vary between machines.
+    ``text`` covers its source and all bound data. Journals of format 4 store only ``text``.
     """
 
     text: bytes
@@ -61,7 +61,7 @@ def code_fingerprint(function: Callable[..., Any]) -> Fingerprint:
 
 
 class _Compiled(NamedTuple):
-    """Stands for the source of a function that has none, as after ``exec``. This depends on the version of Python."""
+    """A stand-in for the source of a function that has none, as after ``exec``. It depends on the Python version."""
 
     form: list[Any]
     line: int

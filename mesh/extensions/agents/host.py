@@ -31,7 +31,7 @@ from mesh.messaging.content.received import Request
 from mesh.trust.policy import Need
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
-RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later
+RESERVE_BYTES = 32 << 10  # space in a node's directory record that imported tools leave free for later agents
 
 
 class TaskRunner(Protocol):

@@ -41,11 +41,11 @@ class _Batch:
 
     start: int
     items: list[Any]
-    retries: int  # that are left
+    retries: int  # remaining retries
     in_flight: defaultdict[Key, set[_Batch]]  # of the whole job, by provider
     offer: Offer | None = None  # of the provider that was asked last
     asked_at: float = 0.0
-    stops: int = 0  # that have interrupted it
+    stops: int = 0  # number of stops that have interrupted it
     timeouts: dict[Key, RequestTimeout] = field(default_factory=dict)
 
     def allows(self, offer: Offer) -> bool:
@@ -104,7 +104,7 @@ class ParallelMap:
         self._size = 1 if batch is None else batch
         if self._size < 1:
             raise ValueError(f"batch must be a positive integer, got {batch!r}")
-        self._starts = range(0, len(items), self._size)  # of the batches that were never taken
+        self._starts = range(0, len(items), self._size)  # offsets of the batches that were never taken
         self._returned: deque[_Batch] = deque()  # these are taken first
         self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
         self._results: dict[int, Any] = {}  # by the index of the item

@@ -18,7 +18,7 @@ from mesh.extensions.agents.config import ScoreWeights
 K = TypeVar("K", bound=Hashable)
 
 SECOND = 1_000_000_000
-HALF_LIFE_NS = 5 * SECOND  # of a measurement's weight: a change shows within ten seconds
+HALF_LIFE_NS = 5 * SECOND  # half-life of a measurement's weight: a change shows within ten seconds
 NEAR = 0.1  # scores that differ by less are equally good: measurements vary that much (a guess)
 EQUAL = 0.01  # between two scores that differ by less, the choice is random
 SMOOTHING = 0.3  # the weight of the newest call

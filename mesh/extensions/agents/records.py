@@ -16,8 +16,8 @@ from mesh.core.membership import Member
 
 State: TypeAlias = Literal["active", "draining", "maintenance", "disconnected"]
 WORD_CHARS_MAX = 64
-AGENTS_MAX = 1024  # of one node
-CAPABILITIES_MAX = 256  # of one agent, and as many tasks
+AGENTS_MAX = 1024  # per node
+CAPABILITIES_MAX = 256  # per agent; the same limit applies to its tasks
 DESCRIPTION_CHARS_MAX = 1000
 TITLE_CHARS_MAX = 200
 PROBLEM_CHARS_MAX = 400

@@ -74,7 +74,7 @@ class Runner:
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
-        self._job_calls = 0  # that have ended: see ``job_progress``
+        self._job_calls = 0  # calls that have ended: see ``job_progress``
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
         self._task_slots: Sequence[TaskSlots] = ()
         self._idle = asyncio.Event()

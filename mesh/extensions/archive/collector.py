@@ -33,12 +33,12 @@ WRITE_AFTER_S = 0.5  # from the first item of a batch
 WRITE_EVERY_S = 5.0  # at most, unless a database waits for them: a commit costs as much as a hundred items
 PRUNE_EVERY_S = 600.0  # by age. The size is checked after each write
 SWEEP_PAUSE_S = 0.01  # after each page of the keeper's index, which takes about 2 ms
-RECORDS_MAX = 100_000  # that wait. Further ones are left to a sweep
-WAITING_BYTES_MAX = 64 << 20  # of the items that wait. Further calls are lost, and further tasks are left to a sweep
+RECORDS_MAX = 100_000  # queued records; further ones are left to a sweep
+WAITING_BYTES_MAX = 64 << 20  # size of the queue; further calls are lost, and further tasks are left to a sweep
 ITEM_OVERHEAD_BYTES = 300  # in memory, beside its body
-JOURNAL_BYTES_MAX = 4 << 20  # of a longer journal, the beginning and the end are archived
+JOURNAL_BYTES_MAX = 4 << 20  # a longer journal has only its beginning and end archived
 TURN = 256  # records or lines that are read in one turn of the event loop
-DISKLESS_BYTES_MAX = 64 << 20  # of an archive in memory
+DISKLESS_BYTES_MAX = 64 << 20  # size of an archive in memory
 CACHED_MAX = 1024  # sets of keepers, and names of nodes
 
 ENTRY = Kind.ENTRY  # a member of an enum is slow to look up

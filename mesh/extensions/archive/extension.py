@@ -119,7 +119,7 @@ class ArchiveExtension(Extension):
 
     @property
     def archiver(self) -> Archiver:
-        """Of a node whose archive is on. Raises ``Closed``."""
+        """The node's archiver. Its archive must be enabled. Raises ``Closed``."""
         if self._archiver is None:
             from mesh.extensions.archive.archiver import Archiver
 

@@ -99,7 +99,7 @@ def _validated(fields: dict[str, Any]) -> ArchiveQuery:
 
 
 def newest(rows: list[ArchiveRow]) -> list[ArchiveRow]:
-    """Of the copies of each row, the one with the highest version."""
+    """Select the copy of each row that has the highest version."""
     return [*{each.row_id: each for each in sorted(rows, key=lambda each: each.version)}.values()]
 
 
@@ -127,7 +127,7 @@ class Search:
     def __init__(self, context: Context, here: Callable[[FindRequest], Awaitable[Reply]], asked: str) -> None:
         self._context, self._here, self._asked = context, here, asked
         self._silent: dict[str, None] = {}
-        self._members: list[NodeId] = []  # that have an archive, and have answered so far
+        self._members: list[NodeId] = []  # members that have an archive, and have answered so far
         self._keys: set[str] = set()  # the row ids of the mirrored keys that were listed
 
     async def run(self, query: ArchiveQuery) -> ArchiveList:

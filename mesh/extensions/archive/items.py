@@ -26,7 +26,7 @@ from mesh.extensions.tasks.journal.large_values import shown
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 
-HOLDER_BYTES = 8  # of the id of a node, in ``Item.holders``
+HOLDER_BYTES = 8  # how much of a node's id ``Item.holders`` stores
 BIRTH_CHARS = 17  # at the beginning of a row id: 16 digits and a slash
 
 encode = msgspec.msgpack.Encoder().encode

@@ -25,9 +25,9 @@ T = TypeVar("T")
 
 TABLE = "node_items"
 CLOSE_S = 10.0  # then the thread is left to finish by itself
-BATCH_BYTES = 4 << 20  # of the items that are read or written at once; the last one may exceed it
+BATCH_BYTES = 4 << 20  # size of the items that are read or written at once; the last one may exceed it
 STATEMENT_IDS = 960  # old versions of SQLite allow 999 parameters
-PRUNE_ITEMS = 256  # that are removed before the size is measured again
+PRUNE_ITEMS = 256  # items that are removed before the size is measured again
 EVENT_TASKS_MAX = 100  # the newest tasks whose events one query reads
 
 COLUMNS = ", ".join(Item.__struct_fields__)

@@ -15,7 +15,7 @@ from mesh.base.urls.tls import check_readable, load_context
 from mesh.base.urls.url import Url, is_socket
 
 PORT = 5432
-POOLER_PORTS = (6432, 6543)  # of PgBouncer, and of Supabase's pooler for transactions
+POOLER_PORTS = (6432, 6543)  # ports of PgBouncer, and of Supabase's pooler for transactions
 SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 SESSIONS = ("any", "read-write", "read-only", "primary", "standby", "prefer-standby")
 

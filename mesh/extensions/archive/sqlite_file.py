@@ -11,7 +11,7 @@ from mesh.transport.system.private_files import create_private, protect_sqlite_l
 
 BUSY_S = 10.0  # the longest wait for another writer
 PAGE_BYTES = 16 << 10  # each page of a commit costs two system calls
-WAL_BYTES_MAX = 8 << 20  # that stay allocated after a checkpoint
+WAL_BYTES_MAX = 8 << 20  # bytes that stay allocated after a checkpoint
 
 
 def connect(path: Path | None) -> sqlite3.Connection:

@@ -24,7 +24,7 @@ def namespace_of_space(name: str) -> str | None:
 
 
 def namespace_of(row: ArchiveRow) -> str | None:
-    """Of a key, a task or a call."""
+    """Return the namespace of a key, a task or a call."""
     return namespace_of_space(row.name) if row.kind == "key" else row.value.get("namespace")
 
 

@@ -32,7 +32,7 @@ RETRY_MAX_S = 300.0
 ASK_S = 3.0
 PROOFS_MAX = 64  # for one witness in one round
 ASKED_MAX = 64  # members at a time, when a log is verified
-LOGS_MAX = 4096  # of which this node holds a head; beyond that it forgets one whose node is not present
+LOGS_MAX = 4096  # logs whose head this node stores; beyond that it forgets one whose node is not present
 FAILURES = (MeshError, StorageFault, msgspec.MsgspecError)
 
 

@@ -302,7 +302,7 @@ def is_valid(member: BackupMember) -> bool:
 
 
 def _members_in(path: Path) -> tuple[BackupMember, ...]:
-    """Those that the manifest lists, without a check of their data. Empty if ``path`` is no backup."""
+    """Those that the manifest lists, without a check of their data. Empty if ``path`` is not a backup."""
     try:
         with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
             return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup).members

@@ -79,7 +79,7 @@ def back_up_directories(
 def verify_backup(file: str | os.PathLike[str], *, progress: Progress | None = None) -> Backup:
     """Check every byte of a backup, and return its manifest. Raises ``BackupError`` if it is damaged or incomplete.
 
-    Records that were already damaged on a node's disk are no error: see ``BackupMember.damaged_records``.
+    Records that were already damaged on a node's disk are not an error: see ``BackupMember.damaged_records``.
     """
     with explained(f"read {file}"), Path(file).expanduser().open("rb") as source:
         return BackupReader(source, progress).backup

@@ -8,7 +8,7 @@ from hashlib import blake2b
 
 from mesh.transport.packing import PAYS, is_worth
 
-CHUNK_BYTES = (160 << 10) - 64  # of data; with its marker it is the largest entry
+CHUNK_BYTES = (160 << 10) - 64  # data per chunk; with its marker it is the largest entry
 SMALL_BYTES = 16 << 10  # data up to this size is compressed on the loop, and travels without flow control
 # The markers in front of a part.
 PLAIN = b"\0"

@@ -51,7 +51,7 @@ from mesh.extensions.blobs.wire import (
 )
 from mesh.transport.identity import NodeId
 
-PAGE_BYTES_MAX = 250 << 10  # of headers and entries in one message, which has at most 256 KiB
+PAGE_BYTES_MAX = 250 << 10  # size of headers and entries in one message, which has at most 256 KiB
 ABANDONED_S = 600.0  # an incomplete upload is kept this long
 REORDER_S = 0.25  # a part waits this long for those that it has overtaken; then its sender has to repeat it
 TOMBSTONES_MAX = 20_000  # on one keeper, about 12 MB of memory; beyond it, the oldest are removed

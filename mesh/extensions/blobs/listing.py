@@ -13,7 +13,7 @@ from mesh.extensions.blobs.wire import Header, decode_headers, encode
 from mesh.transport.identity import NodeId
 
 LIST_S = 5.0  # how long a member may take to list what it keeps
-LIST_BYTES = 64 << 10  # of headers in one page
+LIST_BYTES = 64 << 10  # size of headers in one page
 
 
 async def pages(headers: AsyncIterable[Header]) -> AsyncIterator[bytes]:

@@ -26,10 +26,10 @@ from mesh.state.store import Store
 
 LINE_BYTES = 40  # at most, of an encoded entry without its body and the id of its owner
 LIST_MAX = 400  # closed records in one value: 64 KiB at most
-SMALL_BYTES = 1024  # of all entries: up to that a record is one value on disk …
+SMALL_BYTES = 1024  # size of all entries: up to that a record is one value on disk …
 SMALL_ENTRIES = 6  # … and up to this many entries, since each change rewrites all of them
 READ_MAX = 1000  # closed records whose entries stay cached after a read
-NEARLY = 0.9  # of the limit: the rest is for new blobs and last copies
+NEARLY = 0.9  # fraction of the limit: the rest is for new blobs and last copies
 
 log = logging.getLogger("gossamer.keepers")
 

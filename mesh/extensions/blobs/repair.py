@@ -42,7 +42,7 @@ from mesh.transport.identity import NodeId
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
 PUSHED_AT_ONCE = 32
-FAILURES_MAX = 3  # of a push: the copy there may change meanwhile
+FAILURES_MAX = 3  # failures per push: the remote copy may change meanwhile
 PAUSE_PER_RECORD_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
 RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
 SWEEP_EVERY_S = 60.0  # a copy may be lost, and space be freed, without a change of members …

@@ -12,7 +12,7 @@ from pathlib import Path
 from mesh.transport.system.files import open_device, remove, replace, wait_until_writable
 from mesh.transport.system.private_files import copy_access, create_private_descriptor
 
-NAME_CHARS = 40  # of the target's name: with the rest at most 255 bytes
+NAME_CHARS = 40  # how much of the target's name is used, so that the whole name fits 255 bytes
 TRIES = 1000
 LINKS_MAX = 40  # as in Linux
 

@@ -120,7 +120,7 @@ class Broker(ABC):
         acknowledged in the order in which they were received, without a gap.
 
         It may be called while ``receive`` waits, and should not wait for that. Calls do not overlap. Records that the
-        broker has meanwhile given to another receiver are no error.
+        broker has meanwhile given to another receiver are not an error.
         """
 
     async def acknowledge_confirmed(self, records: Sequence[Record]) -> Sequence[Record]:

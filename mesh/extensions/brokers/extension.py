@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from mesh.extensions.brokers.table import RouteReport, RouteTable
 
 SPACE = "mesh.bridges"
-ROUTES_MAX = 64  # of one node; each has its own connections
+ROUTES_MAX = 64  # per node; each has its own connections
 DISMISS = Need(None, "dismiss routes")
 
 

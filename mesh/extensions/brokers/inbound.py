@@ -37,7 +37,7 @@ WINDOW_LEAST = 16  # records that are not acknowledged; beyond the window, the r
 WINDOW_MAX = 20_000
 ROUNDS_AHEAD = 4  # the window holds this many rounds of deliveries
 LAG_EVERY_S = 5.0
-DELIVERIES_MAX = 10  # of a record for a call, which may end the route's own process; a guess, above restarts by chance
+DELIVERIES_MAX = 10  # per record, since its call may crash the route's process; a guess, above chance restarts
 
 log = logging.getLogger("gossamer.adapters")
 
@@ -332,7 +332,7 @@ class _Session:
             if record.omitted_bytes:
                 raise Unusable(f"its body of {record.omitted_bytes:,} bytes is too large, and was left in the source")
             if record.deliveries > self._deliveries_max:
-                raise Unusable(f"it was delivered {record.deliveries - 1} times, and each time its route ended first")
+                raise Unusable(f"it was delivered {record.deliveries - 1} times, but the route always stopped early")
 
     async def _reject_at_source(self, job: _Job, reason: str) -> bool:
         (record,) = job.parts[-1]

@@ -28,9 +28,9 @@ from mesh.extensions.brokers.broker import (
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.address import join_address
 
-POLL_S = 0.25  # of one call that blocks the thread; closing waits for it
+POLL_S = 0.25  # duration of one call that blocks the thread; closing waits for it
 POLL_STEPS = 25  # so a commit waits 10 ms for the thread
-ASK_S = (0.25, 0.5, 1.0, 2.0, 4.0)  # of each attempt to get metadata; together less than the supervisor allows
+ASK_S = (0.25, 0.5, 1.0, 2.0, 4.0)  # timeout per metadata request; their sum is below the supervisor's limit
 LAG_S = 1.0  # for each answer that the lag needs; no poll runs meanwhile
 PAUSE_AFTER_S = 2.0  # pausing discards what was fetched ahead, so a short stall does not pause
 SESSION_S = 10  # then the partitions of a member that crashed go to the others
@@ -327,7 +327,7 @@ class KafkaBroker(Broker):
         return self._next.get(partition, 0) <= self._committed.get(partition, 0)
 
     def _commit_markers(self) -> None:
-        """Commit the markers that end transactions. They have offsets and are no records, so they would stay as lag."""
+        """Commit the markers that end transactions. They have offsets but hold no data, so they would stay as lag."""
         finished = [*filter(self._is_finished, self._assigned)]
         positions = self._client.position([TopicPartition(self._topic, each) for each in finished]) if finished else ()
         ahead = [place for place in positions if place.offset > self._committed.get(place.partition, 0)]

@@ -15,7 +15,7 @@ from mesh.extensions.brokers.read_ahead import is_suspect, size_of
 
 RECORDS_MAX = 100_000  # then a queue takes no more, and a channel drops its oldest
 BODY_BYTES_MAX = 1 << 20  # as Kafka's default
-LATENCY_S = 0.001  # of each direction, so that a simulated crash can fall between a command and its answer
+LATENCY_S = 0.001  # one-way delay, so that a simulated crash can fall between a command and its answer
 POLL_S = 0.05  # receivers may be on other threads or simulated machines, so nothing wakes them
 SESSION_S = 5.0  # then the partitions of a silent receiver go to another one
 

@@ -40,7 +40,7 @@ from mesh.transport.tasks import start_later
 
 CLAIM_AFTER_S = 5.0  # then the entries of a silent consumer go to another one; a live one renews them every second
 CATCH_UP_S = 0.1  # between two looks at the entries that an earlier consumer has left
-QUEUED_BYTES_MAX = 32 << 20  # of a channel's unread messages, as the server's own limit; then the oldest are dropped
+QUEUED_BYTES_MAX = 32 << 20  # unread bytes per channel, like the server's own limit; then the oldest are dropped
 MESSAGE_BYTES = 200  # what such a message weighs beside its body
 PING_S = 5.0  # between the pings of a subscription
 SILENCE_S = 15.0  # its longest silence

@@ -63,7 +63,7 @@ class Supervisor(Generic[T]):
         self._open: tuple[T, AsyncExitStack] | None = None
         self._changing = asyncio.Lock()  # held while a connection is opened or closed
         self._retry_at = 0.0
-        self._count = count or Count()  # of failures
+        self._count = count or Count()  # counts failures
 
     @asynccontextmanager
     async def use(self, timeout: float | None = CALL_S) -> AsyncIterator[T]:

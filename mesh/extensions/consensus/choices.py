@@ -17,7 +17,7 @@ from mesh.extensions.consensus.base.names import CHOICES
 
 T = TypeVar("T")
 VOTERS = "voters"
-LOCATIONS_MAX = 4  # of one store; the oldest is forgotten
+LOCATIONS_MAX = 4  # per store; the oldest is forgotten
 
 
 class Choice(Struct, frozen=True):

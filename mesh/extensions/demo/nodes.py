@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 ANSWER_WAIT_S = 60.0  # a healthy node needs milliseconds; on a busy machine all takes a hundred times longer
 LEAVE_WAIT_S = stop_timeout_s(GRACE_S)
-LINES_MAX = 20  # of a node's standard error that are shown when a step fails
+LINES_MAX = 20  # lines of a node's standard error that are shown when a step fails
 
 
 class NodeProcess:

@@ -27,7 +27,7 @@ class Runner:
     def __init__(self, folder: str, version: str | None) -> None:
         self.folder = folder
         self._version = version
-        self._stamp = 0  # of the latest push with an outcome
+        self._stamp = 0  # timestamp of the latest push with an outcome
         self._error: str | None = None
         self._has_started = version is None
         self._changed = asyncio.Event()

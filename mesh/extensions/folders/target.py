@@ -35,7 +35,7 @@ from mesh.extensions.folders.tree import (
 from mesh.transport.system.files import open_without_waiting, remove, replace, sync_folder
 
 RECORDS = ".gossamer-folder"
-NAMED_MAX = 10  # of the impossible names in one error
+NAMED_MAX = 10  # how many invalid names one error lists
 PORTABLE_NAME = re.compile(r"[\w.-]{0,99}\w", re.ASCII)  # needs no trial
 
 

@@ -24,8 +24,8 @@ from mesh.messaging.content.part import Part
 WRAPPED = "result"
 ARGUMENT = "value"
 URI = "mcp.uri"  # in the metadata of a part: the address of an embedded resource
-HINTS = ("read_only", "destructive", "open_world")  # of a tool, as in ``Capability.hints``
-MESSAGE_CHARS_MAX = 1000  # of the text in a progress notification
+HINTS = ("read_only", "destructive", "open_world")  # hints of a tool, as in ``Capability.hints``
+MESSAGE_CHARS_MAX = 1000  # length of the text in a progress notification
 
 
 def input_schema(arguments: Schema, *, is_imported: bool = False) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from pydantic import ValidationError
 
 from mesh.extensions.gateway.backends.imported import Failure
 
-PAGES_MAX = 1000  # of one list of tools; a server with more is refused
+PAGES_MAX = 1000  # per list of tools; a server with more is refused
 BRACES_MAX = 32  # places in an unreadable line at which a reply is looked for
 REPLY_ID = re.compile(r'"jsonrpc"\s*:\s*"2\.0"\s*,\s*"id"\s*:\s*(\d{1,18})\s*(?:}|,\s*"(?:result|error)")')
 

@@ -37,7 +37,7 @@ from mesh.transport.tasks import start_later
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
 CANCEL_AGAIN_S = 1.0  # between attempts
 CANCEL_MAX_S = 3600.0  # for all attempts; a longer outage has an operator
-CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up after ``CANCEL_S``
+CANCELS_MAX = 1000  # cancels that are repeated at a time; further ones are given up after ``CANCEL_S``
 REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10

@@ -38,7 +38,7 @@ from crdt import Bounded, Map
 from mesh.extensions.quotas.names import LEDGERS, TOTALS, node_of
 from mesh.state.space import Space
 
-UNITS_MAX = 1 << 62  # of one operation
+UNITS_MAX = 1 << 62  # per operation
 
 
 class Reservation(NamedTuple):

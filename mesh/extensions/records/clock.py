@@ -13,7 +13,7 @@ from mesh.extensions.records.wire import Code, Time
 from mesh.extensions.storage.clock_steps import StoredSteps
 from mesh.transport.identity import NodeId
 
-CLOCKS = 5  # that are compared, this node's included
+CLOCKS = 5  # clocks that are compared, this node's included
 FRESH_MS = 2000  # the others' clocks are asked again after this long
 AGREED_MS = 1000  # this node's clock counts as right within this distance from the median
 DISPUTED_EVERY_MS = 10_000  # how often a node whose clock differs from the median looks whether that was set
@@ -29,7 +29,7 @@ class SharedClock:
     def __init__(self, context: Context, client: Client) -> None:
         self._context = context
         self._client = client
-        self._offsets: list[int] = []  # of the other members
+        self._offsets: list[int] = []  # clock offsets of the other members
         self._agreed_offset: int | None = None  # the last median that was beyond dispute
         self._own_offset_when_agreed = 0
         self._own_offset_when_checked = context.now_ms() - context.uptime_ms()

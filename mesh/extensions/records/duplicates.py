@@ -70,7 +70,7 @@ class DuplicateCheck:
         id = id_of(key)
         answers = await self._client.poll(sorted(silent), Find(id))
         silent.difference_update(members_with(Code.DONE, answers))
-        # The first pages of a creation that was given up have no head, and are no task.
+        # The first pages of a creation that was given up have no head, and are not a task.
         is_duplicated = any(copy.head and copy.key != key for answer in answers.values() for copy in answer.found)
         if is_duplicated:
             self._context.emit(TaskDuplicated(id))

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from mesh.core.extension import Context
 from mesh.extensions.records.members import COPIES
 
-ABSENT_S = 300.0  # of running time; a guess that outlasts a reboot, and the staggered start of a site
+ABSENT_S = 300.0  # seconds of running time; a guess that outlasts a reboot, and the staggered start of a site
 
 
 def electors(context: Context, absent_s: float = ABSENT_S) -> list[bytes]:

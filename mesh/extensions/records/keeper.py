@@ -70,7 +70,7 @@ BULK_MIN = 32  # open records from which a keeper maintains them in batches
 FOUND_MAX = 4  # headers in the answer to a ``Find``
 SKIPPED_PART_BYTES = 4 << 10  # a part that is left out is still read from disk, so it counts this much in a page
 DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
-EVICTS_FROM = 0.5  # of its limit: a keeper that holds more may have evicted sealed records
+EVICTS_FROM = 0.5  # fraction of its limit: a keeper that holds more may have evicted sealed records
 UNSYNCED = (Commit, Changed, Time, Stays)  # requests whose answers do not wait for the disk
 
 DONE = Answer(Code.DONE)

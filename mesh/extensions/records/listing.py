@@ -25,7 +25,7 @@ from mesh.extensions.records.wire import FIND_NOTHING, Header, decode_headers, e
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
 
-LIST_BYTES = 64 << 10  # of headers in one message
+LIST_BYTES = 64 << 10  # size of headers in one message
 HEADER_BYTES = 256  # an estimate, without the head
 LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
 HEARTBEAT_S = 1.0  # so one that is still searching sends an empty page

@@ -121,7 +121,7 @@ def refusal(header: Header, new: Append, *, is_verified: bool) -> Code | None:
     if header.is_sealed:
         return Code.FENCED
     if term.is_provisional:
-        # Accepting such lines is no vote, so promises do not matter. A writer never contradicts its own lines.
+        # Accepting such lines is not a vote, so promises do not matter. A writer never contradicts its own lines.
         if header.term == term:
             return None
         # It has not read the logs of a majority, so a line that it would replace may be committed.

@@ -119,7 +119,7 @@ class Reconciler:
         return await self._fetch(key, next(iter(copies)))
 
     async def _report_duplicate(self, id: str) -> None:
-        # The first pages of a creation that was given up are no task.
+        # The first pages of a creation that was given up are not a task.
         complete = [header for header in await self._store.find(id) if header.head]
         if len(complete) > 1:
             self._context.emit(TaskDuplicated(id))

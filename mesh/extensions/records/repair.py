@@ -242,7 +242,7 @@ class Repair:
         before = self._incarnations
         present = [peer for peer in self._context.peers.values() if peer.is_present]
         self._incarnations = {peer.id: peer.incarnation for peer in present}
-        # A member also raises its incarnation to announce that it is full or stopping, which is no return.
+        # A member also raises its incarnation to announce that it is full or stopping, which is not a return.
         returned = {bytes(peer.id) for peer in present if before.get(peer.id) != peer.incarnation and not peer.status}
         if returned:
             for key, row in self._store.open.items():
@@ -307,7 +307,7 @@ class Repair:
         return self._members.are_all_retired(config) and self._members.reaches_most_holders(config)
 
     def _survivors(self, config: Config) -> tuple[bytes, ...] | None:
-        """Return the keepers that may continue although they are no majority, or None if they have to wait."""
+        """Return the keepers that may continue although they are not a majority, or None if they have to wait."""
         members = self._members
         if self._is_last_of_two(config):
             return (members.me,)

@@ -16,7 +16,7 @@ from mesh.extensions.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max
 from mesh.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 2.0
-EVICTED_PER_TURN = 64  # of the event loop
+EVICTED_PER_TURN = 64  # evictions per iteration of the event loop
 YOUNG_MS = 60_000  # a task that ended within this time is not evicted, so that a waiting caller gets its result
 REPORT_EVERY_S = 60.0  # at most one event in this time
 WARN_EVERY_S = 3600.0  # the warning is repeated, since a single one is easy to miss on a node that runs for weeks

@@ -14,11 +14,11 @@ from typing import Annotated, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-PAGE_BYTES_MAX = 168 << 10  # of the lines in one message
+PAGE_BYTES_MAX = 168 << 10  # size of the lines in one message
 LINE_BYTES_MAX = 160 << 10
 LINE_OVERHEAD_BYTES = 48  # at most, of an encoded line beside its body
 HEAD_BYTES_MAX = 32 << 10
-NOTES_BYTES_MAX = 16 << 10  # of all notes of a record
+NOTES_BYTES_MAX = 16 << 10  # total size of a record's notes
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
 Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
@@ -61,7 +61,7 @@ class Kind(IntEnum):
     """What the body of a line is."""
 
     ENTRY = 0  # an entry of the task's journal
-    PART = 1  # of a large value; left out when a record is read, unless it is asked for
+    PART = 1  # a part of a large value; left out when a record is read, unless it is asked for
     CONFIG = 2  # an encoded ``Config``
     EMPTY = 3  # written only to commit the lines before it
 

@@ -14,8 +14,8 @@ from mesh.extensions.connections.drivers import Drivers
 
 __all__ = ["Registry", "RegistryEntry", "register_registry"]
 
-ENTRIES_MAX = 4096  # of one listing, as many as a node remembers members; further ones are left out
-DEFAULT_NAME = "gossamer"  # of the prefix, service or path, if the URL has none
+ENTRIES_MAX = 4096  # per listing, as many as a node remembers members; further ones are left out
+DEFAULT_NAME = "gossamer"  # name of the prefix, service or path, if the URL has none
 TTL_S = 15.0  # a node renews its entry three times as often
 
 

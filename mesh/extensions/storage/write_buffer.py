@@ -11,7 +11,7 @@ from mesh.base.errors import StorageFault
 from mesh.state.store import Store
 
 COMMIT_BYTES_MAX = 768 << 10  # a store takes 1 MiB at once
-SPARE_BYTES = 160  # of a change without its value: its key
+SPARE_BYTES = 160  # size of a change without its value: its key
 LIST_BYTES = 64 << 10  # at most, of a value that is not bytes
 REMOVED = None
 ENDED = "the node is stopping; unwritten data may be lost"

@@ -39,7 +39,7 @@ class RemoteSource:
     def __init__(self, connection: Callable[[], Connection], id: str) -> None:
         self._connection, self.id = connection, id
         self.view = View("", 0, True, (False, False), [], b"", None)
-        self._pages = 0  # that ``page`` has returned of this reader
+        self._pages = 0  # pages of this reader that ``page`` has returned
         self._first: builtins.list[bytes] | None = None  # a page that came with the submission
         self._has_read = self._starts_again = self._is_stale = False
 

@@ -28,9 +28,9 @@ from mesh.extensions.tasks.store.record_source import RecordSource
 from mesh.trust.policy import Need
 from mesh.trust.statements import Access
 
-READERS_MAX = 50_000  # of all clients of a member; the one that was used longest ago is dropped
-PART_BYTES = 1 << 20  # of a large value in one message
-ROWS = 500  # of a list of tasks in one message
+READERS_MAX = 50_000  # across all clients of a member; the least recently used is dropped
+PART_BYTES = 1 << 20  # how much of a large value one message carries
+ROWS = 500  # rows of a task list per message
 
 
 class View(msgspec.Struct, array_like=True):

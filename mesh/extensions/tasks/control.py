@@ -189,7 +189,7 @@ class TaskCommand(OneTaskChange, frozen=True, tag="task-wish"):
 
     want: Literal["pause", "resume", "cancel", "retry"]
     by: By = ""
-    force: bool = False  # of a cancel
+    force: bool = False  # applies to a cancel
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
@@ -212,8 +212,8 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
     ids: Annotated[tuple[TaskId, ...], Meta(max_length=BATCH_MAX)]
     want: Literal["pause", "resume", "cancel", "retry", "accept"]
     by: By = ""
-    force: bool = False  # of a cancel
-    from_step: str | None = None  # of a retry
+    force: bool = False  # applies to a cancel
+    from_step: str | None = None  # applies to a retry
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         return await self._for_each(lambda change: change.apply(tasks, node))

@@ -10,7 +10,7 @@ from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.journal.errors import UnknownTask
 
-ID_CHARS = 20  # of a whole id
+ID_CHARS = 20  # length of a whole id
 CERTAIN_CHARS = 8  # a key does not match the beginning of an id by chance if it has this length
 MATCHES_SHOWN = 5
 

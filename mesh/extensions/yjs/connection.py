@@ -12,7 +12,7 @@ from typing import Protocol
 from mesh.extensions.yjs.wire import CloseCode, MessageTooLarge
 from mesh.transport.tasks import start_later
 
-REASON_BYTES_MAX = 123  # of a close frame (RFC 6455, section 5.5)
+REASON_BYTES_MAX = 123  # limit for the reason in a close frame (RFC 6455, section 5.5)
 CLOSE_S = 2.0  # for a client to confirm the close (a guess)
 MESSAGE_BYTES = 64  # the memory of a queued message, beside its content
 

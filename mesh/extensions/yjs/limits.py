@@ -14,8 +14,8 @@ class RoomLimits:
     a message.
     """
 
-    room_bytes_max: int = 16 << 20  # of one encoded document; a client's edit beyond that is refused
-    queue_bytes_max: int = 32 << 20  # that wait for one client; beyond that it has to reconnect
+    room_bytes_max: int = 16 << 20  # size of one encoded document; a client's edit beyond that is refused
+    queue_bytes_max: int = 32 << 20  # bytes that wait for one client; beyond that it has to reconnect
     connections_max: int = 10_000  # clients of all rooms together
     loaded_rooms_max: int = 10_000  # rooms that are in use at the same time
 

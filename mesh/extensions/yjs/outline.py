@@ -34,7 +34,7 @@ XML_HOOK = 5
 
 Tag = IntEnum("Tag", "BYTES ARRAY OBJECT STRING TRUE FALSE BIGINT FLOAT64 FLOAT32 INTEGER NULL UNDEFINED", start=116)
 WIDTHS: dict[int, int] = {Tag.BIGINT: 8, Tag.FLOAT64: 8, Tag.FLOAT32: 4}
-DEPTH_MAX = 256  # of a plain value; pycrdt recurses without a limit
+DEPTH_MAX = 256  # nesting depth of a plain value; pycrdt recurses without a limit
 
 
 class Outline(Decoder):

@@ -25,7 +25,7 @@ from mesh.transport.tasks import start_later
 log = escaping_logger("gossamer.yjs")
 
 AUTHORS = "authors/"  # the prefix of a key in the space
-UNSAVED_EDITS_MAX = 10_000  # of the program while writes fail; further ones raise that failure
+UNSAVED_EDITS_MAX = 10_000  # edits of the program while writes fail; further ones raise that failure
 RETRY_S = 1.0  # between attempts to save after a failure
 
 

@@ -18,7 +18,7 @@ from mesh.extensions.yjs.outline import Outline, contain
 from mesh.extensions.yjs.wire import InvalidMessage
 from mesh.state.space import Space
 
-PREFIX = "updates/"  # of the key in the space
+PREFIX = "updates/"  # prefix of the key in the space
 CHUNK_BYTES = 200_000  # a value has at most 256 KiB
 UPDATES_MAX = 64  # before a compaction; each change of a room lists their keys
 OVERHEAD_MAX = 1.5  # stored bytes for each byte of the document; below 2, so that a second copy is removed

@@ -13,7 +13,7 @@ from typing import NamedTuple, NoReturn
 from pycrdt import write_message, write_var_uint
 
 NULL = b"null"  # the presence of a client that has left
-PRESENCE_BYTES_MAX = 64 << 10  # of one client; a name with a caret takes about 300
+PRESENCE_BYTES_MAX = 64 << 10  # per client; a name with a caret takes about 300
 
 
 class Kind(bytes, Enum):

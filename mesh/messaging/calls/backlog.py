@@ -27,7 +27,7 @@ class Waiting(NamedTuple):
     arrived_ns: int
     body: bytes
     about: bytes
-    variables: Context | None  # of a local sender
+    variables: Context | None  # context variables of a local sender
 
     @property
     def size(self) -> int:

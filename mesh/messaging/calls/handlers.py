@@ -69,7 +69,7 @@ OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers
 # The names of the requests of extensions whose handlers wait for an event, and so may stay idle for a long time.
 LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
 POLLS_MAX = 32_768  # long polls have this limit instead, since each idle watch waits in one
-BYTES_MAX = 128 << 20  # of the bodies that wait or are being handled, likewise; one peer may use half of it
+BYTES_MAX = 128 << 20  # size of the bodies that wait or are being handled, likewise; one peer may use half of it
 BYTES_LEAST = 1 << 20  # each peer may use this much, whatever the others use
 STREAMED = 512 << 10  # the bytes counted for a streamed body: its window and one more item
 CANCELLED_MAX = 4096  # cancellations of requests that have not arrived or have ended; the oldest are forgotten
@@ -122,7 +122,7 @@ class Handlers:
         self._cancelled: dict[tuple[NodeId, int], None] = {}  # kept because an ``Abandon`` can overtake its request
         # By sender: the id of a durable message that will be retried, and the handlers that have succeeded on it.
         self._partly: dict[NodeId, tuple[str, list[Handler]]] = {}
-        self._serial = 0  # of the last message or request that was admitted
+        self._serial = 0  # sequence number of the last message or request that was admitted
         self.handles: Handled = {Send: self._on_send, RequestMessage: self._on_request, Abandon: self._on_abandon}
 
     def _on_send(self, peer: NodeId, message: Send) -> None:

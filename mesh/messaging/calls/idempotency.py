@@ -68,7 +68,7 @@ class IdempotencyTable:
         self._waiting: dict[Slot, list[Asker]] = {}  # the keys under way, and the requests that wait for them
         self._all = _AnswerQueue()
         self._of: dict[NodeId, _AnswerQueue] = {}  # the same answers, by sender
-        self._number = 0  # of the last answer
+        self._number = 0  # sequence number of the last answer
         self._forgotten: list[int] = []
 
     def answer(self, slot: Slot, now: int) -> bytes | None:

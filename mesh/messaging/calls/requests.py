@@ -53,7 +53,7 @@ class Direct:
         # By number: the peer, the name and the answer.
         self._waiting: dict[int, tuple[NodeId, str, asyncio.Future[Any]]] = {}
         self._first = first
-        self._number = first  # of the last request
+        self._number = first  # sequence number of the last request
         self.messages_sent = 0
         self.sent_at: int | None = None  # the end of the last turn with a message, when the link writes its queue
         self.handles: Handled = {Reply: self._on_reply}

@@ -33,7 +33,7 @@ from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
-WINDOW_BYTES = 256 << 10  # of items in flight to one reader; the last item may exceed it, so that any value fits
+WINDOW_BYTES = 256 << 10  # size of items in flight to one reader; the last item may exceed it, so that any value fits
 ITEM_EXTRA = 64  # the credit that an item costs beside its body
 BEAT_S = 1.0  # between the heartbeats of a relayed stream
 SILENCE_S = 10.0  # without a message, after which a relayed stream is lost (an estimate)

@@ -30,7 +30,7 @@ from mesh.transport.identity import NodeId
 
 T = TypeVar("T")
 
-SLICE_BODIES = 256  # of a batch, which are encoded without a pause
+SLICE_BODIES = 256  # bodies of a batch that are encoded without a pause
 DECODED_TOGETHER_MIN = 8  # fewer bodies are decoded faster one by one
 INVALID = object()
 

@@ -26,8 +26,8 @@ from mesh.messaging.content.received import handling
 from mesh.messaging.content.span_buffer import SpanBuffer
 from mesh.transport.base import SECOND
 
-NAME_CHARS_MAX = 200  # of a subject
-TEXT_CHARS_MAX = 300  # of an error
+NAME_CHARS_MAX = 200  # length of a subject
+TEXT_CHARS_MAX = 300  # length of an error
 # The most calls that a node records in a second, beside those of ``CALLS_PER_SPAN``. They take about 1 % of a core.
 CALLS_PER_S = 100
 CALLS_PER_SPAN = 100  # a handler, task or step that has a span always records this many of its calls
@@ -137,7 +137,7 @@ class Span(msgspec.Struct, eq=False):
         self.attributes = {**(self.attributes or {}), name: value}
 
     def fail(self, error: BaseException) -> None:
-        """Record why it ends. A cancellation is no error."""
+        """Record why it ends. A cancellation is not an error."""
         if isinstance(error, CANCELLED):
             self.note("gossamer.cancelled", True)
             return
@@ -178,7 +178,7 @@ class Spans:
         self.open: dict[Span, None] = {}
         self.ended = SpanBuffer(bytes_max)
         self.exporter: Exporter | None = None
-        self._calls_left = 0  # that may be recorded in the current second
+        self._calls_left = 0  # calls that may be recorded in the current second
         self._until_ns = 0  # the end of that second
 
     def wants_call(self) -> bool:

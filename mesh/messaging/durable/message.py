@@ -77,7 +77,7 @@ class LocalMessage(DurableMessage, dict=True):
     """A message that a node has sent to itself since its start."""
 
     if TYPE_CHECKING:  # a field would be stored
-        variables: Context | None = None  # of its caller
+        variables: Context | None = None  # context variables of its caller
 
 
 @dataclass(frozen=True, slots=True)

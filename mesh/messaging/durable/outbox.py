@@ -52,7 +52,7 @@ from mesh.transport.tasks import unobserved_context
 from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_MESSAGES = 256  # in flight to one receiver, whose queue holds four times as many
-WINDOW_BYTES = 1 << 20  # of their bodies
+WINDOW_BYTES = 1 << 20  # size of their bodies
 DELETE_AFTER_NS = 20 * MILLISECOND  # acknowledged messages are deleted in batches; an earlier crash only repeats them
 RESEND_S = 3.0  # between repeats of a relayed message that has no receipt (guess)
 SWEEP_S = 1.0  # between searches for expired messages

@@ -23,7 +23,7 @@ NUMBERED_NS = 30 * SECOND  # numbering ends when the last relayed message is thi
 GAP_NS = SECOND  # how long a message waits for earlier ones, while none of them arrives (guess)
 AHEAD_MS_MAX = 9000  # the longest extra wait for the data that was in flight before it (guess)
 SERIES_MAX = 4096  # at each end; the least recently used is forgotten
-BYTES_MAX = 32 << 20  # of all messages that wait, the windows of ten senders; beyond that, gaps are not waited for
+BYTES_MAX = 32 << 20  # size of all queued messages (ten senders' windows); beyond that, gaps are not waited for
 MESSAGE_EXTRA = 256  # bytes that a waiting message takes beside its body
 
 

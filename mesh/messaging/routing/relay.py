@@ -46,7 +46,7 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
 
 PATH_HOPS_MAX = 16  # the most that the wire allows: a remembered path may be far from the shortest
-HOPS_MAX = 8  # of a flood: ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12
+HOPS_MAX = 8  # hop limit of a flood: ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12
 SEEN_MAX = 65_536  # messages whose duplicates are recognised; 20 B each
 PATHS_MAX = 65_536  # members whose reverse path is remembered
 KEYS_MAX = 1024  # cached shared keys; one takes 100 us to compute
@@ -126,7 +126,7 @@ class Relay:
         self, to: NodeId, message: LinkMessage, lane: Lane = Lane.DIRECT, urgent: bool = False, ttl_ns: int = 0,
         repeat: tuple[int, int] | None = None,
     ) -> bool:  # fmt: skip
-        """Encrypt ``message``, and send it towards ``to``. Returns False if no link accepts it, or ``to`` is no member.
+        """Encrypt and send ``message`` towards ``to``. Returns False if no link accepts it, or ``to`` is not a member.
 
         A control message travels as an urgent one. ``ttl_ns`` limits the wait at each hop, unless it is 0. For a
         retransmission, ``repeat`` holds the number of the attempt, and the run of ``to`` that lacks the message.

@@ -35,9 +35,9 @@ SUSPECT_TICKS = 16  # without an answer, until the receiver is reported as silen
 GIVE_UP_TICKS = 128  # without an answer, until its messages and requests are given up (32 s)
 BYTE_NS = SECOND // 50_000  # the time per byte after which a message is late (guess: two hops at 100 kB/s)
 SEARCH_TICKS = 4  # how long messages wait for a path to be found, before they are flooded
-REPEATS_MAX = 10  # of one message; the wait grows with each
+REPEATS_MAX = 10  # per message; the wait grows with each
 WINDOW_BYTES = 3 << 20  # in flight to one member at one priority, which is less than a relay's queue holds
-BYTES_MAX = 16 << 20  # of all copies; from half of it a window holds one message, and beyond it no copy is kept
+BYTES_MAX = 16 << 20  # size of all copies; from half of it a window holds one message, and beyond it no copy is kept
 COPY_EXTRA = WINDOW_BYTES // ENTRIES_MAX  # counted for a copy beside its body, so that one poll covers a window
 
 # Identifies a copy by its kind, the number of its call, and its position in a stream. A plain message belongs to no
@@ -110,7 +110,7 @@ class Retransmission:
         self._drop = drop
         self._on_silent = on_silent  # a member has stopped answering
         self._routes: dict[NodeId, _Route] = {}
-        self._bytes = 0  # of all copies
+        self._bytes = 0  # total size of all copies
         self.handles: Handled = {ArrivalsAsk: self._on_ask, Arrivals: self._on_arrivals}
 
     def has_space(self, peer: NodeId, lane: Lane, urgent: bool) -> bool:

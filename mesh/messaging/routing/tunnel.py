@@ -18,7 +18,7 @@ from mesh.transport.identity import NodeId
 
 PERIOD_NS = 20 * MILLISECOND
 PERIOD_BYTES = 256 << 10  # relayed to one member in a period: 13 MB/s (guess)
-RECEIVED_BYTES_MAX = 16 << 20  # of frames that wait to be verified; further ones are dropped, and fetched again
+RECEIVED_BYTES_MAX = 16 << 20  # size of frames that wait to be verified; further ones are dropped, and fetched again
 UNFINISHED_MAX = 16  # frames of which fragments are missing; beyond that the oldest is dropped
 
 
@@ -36,7 +36,7 @@ class Tunnel:
         self._on_space = on_space  # a failed ``send`` to a member without a link is worth repeating
         self._sent: dict[NodeId, int] = {}  # the bytes that were relayed in this period
         self._timer: Timer | None = None  # ends the period
-        self._number = 0  # of the last frame that was fragmented
+        self._number = 0  # sequence number of the last frame that was fragmented
         self._received = 0  # the bytes that were delivered, and are not processed yet
         self._unfinished: dict[tuple[NodeId, int], list[bytes]] = {}  # fragments, by sender and number of the frame
         self._is_closed = False

@@ -125,7 +125,7 @@ class DirectReceiver:
     # -- publishers that do not return -------------------------------------------------------------------------------
 
     def is_only_copy(self, log: TopicLog, frame: SignedFrame) -> bool:
-        """Whether this node got a direct frame only to keep a copy. The gap before such a frame is no loss."""
+        """Whether this node got a direct frame only to keep a copy. The gap before such a frame is not a loss."""
         is_behind = log.offered > log.head.seq or bool(log.buffered)
         return not is_behind and not (self._readers.is_any and self._readers.wants(topics_in(frame)))
 

@@ -74,7 +74,7 @@ class _Follower:
     matched_at: int  # when a message last matched its patterns
     sent: int = -1  # the last sequence that was sent to it, or -1 before its first fetch
     unsent_bytes: int = 0  # of the direct frames that it has to fetch, because they could not be pushed
-    offered_at: int | None = None  # of the first offer without an answer
+    offered_at: int | None = None  # time of the first offer without an answer
 
     def queued(self, lane: Lane) -> int:
         link = self.links.get(self.peer)

@@ -29,7 +29,7 @@ SEALED = ".sealed"  # appended to the namespace, it gives the topic that outside
 PURPOSE = b"topic"
 KEY_BYTES = 32
 NONCE_BYTES = 24
-ID_BYTES = 16  # of a member's id in an envelope
+ID_BYTES = 16  # size of a member's id in an envelope
 PAIRS_MAX = 4096  # cached keys of pairs: one costs 100 us to compute
 ENVELOPE_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for the head and the signature of the frame
 

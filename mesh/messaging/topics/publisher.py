@@ -17,7 +17,7 @@ from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, seal
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 ITEM_EXTRA = 64  # bytes of memory a waiting item costs beside its own
-STAMP_BITS = 16  # of a stamp below its milliseconds, as spaces have it
+STAMP_BITS = 16  # bits of a timestamp below its milliseconds, as in spaces
 
 OnFull = Literal["wait", "error", "drop_oldest"]
 ON_FULL = ("wait", "error", "drop_oldest")

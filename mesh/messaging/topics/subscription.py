@@ -24,7 +24,7 @@ from mesh.transport.identity import NodeId, Origin
 
 ENTRY_BYTES = 160  # bytes of memory that a queued message costs beside its body
 READS_PER_TURN = 4096  # before the reader yields to the loop; more than arrive in one turn, so it can catch up
-CREDIT_BYTES_MIN = 256 << 10  # that a publisher may always have unread in a subscription: one full frame
+CREDIT_BYTES_MIN = 256 << 10  # bytes that a publisher may always have unread in a subscription: one full frame
 FIRST_READ_S = 10.0  # guess: publishers wait this long for a subscription that has never been read
 BATCH_MESSAGE_S = 1.0  # guess: a reader gets this much more time for each message of its last batch
 

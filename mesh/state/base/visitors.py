@@ -13,7 +13,7 @@ from mesh.transport.identity import LOG_BYTES, NodeId, Origin
 
 PREFIX = b"visit"  # five bytes are exactly eight characters of an actor's name
 NUMBER_BYTES = LOG_BYTES - len(PREFIX)
-LOGS_MAX = 1 << 8 * NUMBER_BYTES  # of one run; further logs get ordinary ids
+LOGS_MAX = 1 << 8 * NUMBER_BYTES  # per run; further logs get ordinary ids
 
 _PREFIX_TEXT = base64.b32encode(PREFIX).decode().lower()
 # The last letter of the key and of the log id is padded with zero bits, so whatever matches can be parsed.

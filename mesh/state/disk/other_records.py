@@ -1,4 +1,4 @@
-"""Commits records of other components atomically with the writes to spaces.
+"""Commits other components' database rows in the same transaction as the pending writes to spaces (CRDT state).
 
 A durable message is marked as handled in this way, so that a crash keeps both the mark and its handler's writes, or
 neither.
@@ -57,8 +57,8 @@ class Batch:
     ) -> None:
         """Commit ``puts`` atomically with the pending writes of all spaces, and call ``saved`` or ``lost``.
 
-        The commit begins in the next turn of the event loop, or sooner if a frame is signed. ``deletes`` are committed
-        separately, before it.
+        The commit begins in the next turn of the event loop, or sooner if a frame (a batch of writes) is signed.
+        ``deletes`` are committed separately, before it.
         """
         self._waiting.append(_WaitingRecords(puts, deletes, saved, lost))
         if len(self._waiting) >= ENTRIES_MAX:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 CHECK_BYTES = 8  # the length of the checksum that precedes each stored value
 SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"  # takes effect in a new file, or with the next VACUUM
-OWN_PREFIX = "sqlite_"  # of the tables that SQLite itself creates
+OWN_PREFIX = "sqlite_"  # prefix of the tables that SQLite itself creates
 # One bit in the header of a row changes the type of a column. Without the cast, reading it would fail.
 KEY = "ifnull(CAST(key AS BLOB), x'')"
 VALUE = "ifnull(CAST(value AS BLOB), x'')"

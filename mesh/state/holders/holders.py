@@ -352,7 +352,7 @@ class Holders:
                 return holding.is_ready
             return not network.joining.awaits("directory") and not network.lacks(replica.name)
 
-        # A member that has not answered may lack the same records, so its silence is no error.
+        # A member that has not answered may lack the same records, so its silence is not an error.
         if await self.until(lambda: is_fetched() and not repairs.awaits_answer(replica), deadline_ns) or is_fetched():
             return
         holding = self.holdings.get(replica.name)

@@ -37,11 +37,11 @@ from mesh.transport.base import SECOND, Put, StorageFault, Thread, Timer
 from mesh.transport.identity import NodeId
 
 FETCHES_MAX = 64  # at a time; anti-entropy asks again for further spaces
-REQUESTS_AHEAD = 2  # of one fetch, so that the link is busy while the next request is under way
+REQUESTS_AHEAD = 2  # per fetch, so that the link is busy while the next request is under way
 # The size of a request follows the link, so that little waits in its buffers, and little is lost with it.
 REQUEST_NS = 3 * SECOND // 2  # the time that an answer should take; guess: well above the round trip of a mobile link
 REQUEST_BYTES_MAX = 1 << 20
-UNSAVED_BYTES_MAX = 1 << 20  # of one fetch; beyond that it requests no more, so that a slow disk sets the pace
+UNSAVED_BYTES_MAX = 1 << 20  # per fetch; beyond that it requests no more, so that a slow disk sets the pace
 STILL_NS = 20 * SECOND  # a transfer ends if its peer sends nothing for this time
 FULL_PAUSE_NS = 60 * SECOND  # after a fetch has filled the volume, which makes the node read-only for a moment
 KEPT_NS = 6 * 3600 * SECOND  # guess: the running time for which blocks wait for the next attempt of their join

@@ -35,7 +35,7 @@ from mesh.transport.spool import Bytes
 from mesh.transport.upkeep import UpkeepCall
 
 STEP_NS = 20 * MILLISECOND  # between two spaces of a round
-HASHED_BYTES_S = 50_000  # of one space, on average: about 1 % of the processor, however often peers ask
+HASHED_BYTES_S = 50_000  # average rate per space: about 1 % of a CPU, however often peers ask
 
 
 class _Compared(Struct):

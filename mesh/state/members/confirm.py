@@ -168,7 +168,7 @@ class Confirmations:
     def awaited_disks(self) -> list[NodeId]:
         """Return the absent members with a disk, of which a guest must reach one before it confirms.
 
-        The list is empty if this node is no guest, or if a member with a disk is present.
+        The list is empty if this node is not a guest, or if a member with a disk is present.
         """
         return self._quorum.missed_disks() if self._is_guest else []
 

@@ -450,7 +450,7 @@ class Quorum:
     def leads(self, space: str | None = None) -> bool:
         """Whether this node has the lowest id of the present members, and so does the work that only one has to do.
 
-        With ``space``, only its writers are considered. This is no election: during a partition both sides have one.
+        With ``space``, only its writers are considered. This is not an election: in a partition both sides have one.
         """
         rights = self._services.rights
         me = self._services.identity.id

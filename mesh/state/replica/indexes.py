@@ -50,7 +50,7 @@ class Indexes:
         self._writer = writer
         directory = directory_of(services.storage)
         self._files = None if directory is None else IndexFiles(directory, state.name)
-        self._mirror: Mirror | None = None  # that of the document, once a table is open
+        self._mirror: Mirror | None = None  # the document's mirror, once a table is open
         self._may_use_file = self._files is not None  # until the file fails
         self._statements: Statements | None = None
         self._wanted: list[Sequence[Index]] = []  # by the statements that wait for them

@@ -30,7 +30,7 @@ class Watch(Reader[Event]):
         self._events_max = events_max
         self._events: OrderedDict[int, Event] = OrderedDict()
         self._latest: dict[Place, int] = {}  # the number of the latest waiting event of each place
-        self._number = 0  # of the last event that was queued
+        self._number = 0  # sequence number of the last event that was queued
         self._is_behind = False  # the queue has overflowed, and has not been empty since
         self.coalesced = 0
 

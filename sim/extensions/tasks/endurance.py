@@ -36,7 +36,7 @@ PROBE_MS = 20_000
 SETTLE_S = 1.0  # until all nodes know each other and their agents
 DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 CANCEL_S = 0.5  # far longer than a cancel takes to reach the task
-OUTAGE_S = 180.0  # of a partition or a freeze: the others take over, and a node that is cut off continues too
+OUTAGE_S = 180.0  # duration of a partition or a freeze: the others take over, and a node that is cut off continues too
 UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test once it was open for this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
 
@@ -147,7 +147,7 @@ def survives(
     for number in range(len(baseline.points)) if baseline.has_undos else ():
         replace(trial, seed=trial.seed + 1 + number).run("cancel", number)
     if varying:
-        # This is no error, since an argument such as a time for a log may rightly vary.
+        # This is not an error, since an argument such as a time for a log may rightly vary.
         warnings.warn(
             f"a replay of {definition.name!r} gives {', '.join(varying):.500} other arguments than the first run. "
             "Take what varies from a step, `ctx.now()` or `ctx.uuid()`",

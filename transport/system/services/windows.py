@@ -16,7 +16,7 @@ from .base import HEADER, RESTART_S, Service, ServiceFailed, call, wait_until_re
 
 RUN_KEY = r"HKCU\Software\Microsoft\Windows\CurrentVersion\Run"
 VALUE = "gossamer"
-RUN_CHARS_MAX = 260  # of a command line in that key
+RUN_CHARS_MAX = 260  # length of a command line in that key
 TEMPLATE = f"""\
 # {HEADER}
 import os

@@ -21,7 +21,7 @@ from mesh.extensions.agents.cli.schemas import BOOLEANS, Expected, WrongType
 NESTING_MAX = 256  # twice what a node takes, and within Python's stack
 WARNINGS_MAX = 3  # about numbers, and about nested fields: a file may have thousands of them
 READINGS_MAX = 64  # of words whose type is not known yet
-READINGS_CHARS_MAX = 8000  # of all of them together
+READINGS_CHARS_MAX = 8000  # length of all of them together
 
 _PAIR = re.compile(r"([^\W\d][\w-]*(?:\.[\w-]+)*)(:?)=(.*)", re.DOTALL)
 _STRING_OR_CONSTANT = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')

@@ -37,7 +37,7 @@ __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 DATA_VARIABLE = "GOSSAMER_DATA"
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it
 LAST_LINES_S = 1.0  # for the output of a process that has ended: a child of it may keep the pipe open
-LINE_BYTES_MAX = 1 << 20  # of what a process prints
+LINE_BYTES_MAX = 1 << 20  # longest line of a process's output
 STARTED_POLL_S = 0.2
 COLORS = (36, 33, 35, 32, 34, 31)
 

@@ -68,7 +68,7 @@ def _member_name(context: Context, crew: NodeSettings, name: str) -> str:
         return crew.full_name(name)
     if trust.standings[context.id].is_replica:
         return trust.invitation_of(context.id).node_name(crew.full_name(name))
-    return name  # that of its own invitation
+    return name  # the name in its own invitation
 
 
 def _met(node: Node) -> set[str]:

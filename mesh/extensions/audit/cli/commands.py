@@ -74,7 +74,7 @@ def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
             raise absent
         with closing(storage):
             if (state := log.read_state(storage.get(log.TABLE, log.STATE))) is None:
-                raise ControlError(f"{data} has no audit log, or its head is damaged", "start the node with --audit")
+                raise ControlError(f"the audit log in {data} is missing or damaged", "start the node with --audit")
             yield encode(state[0])
             yield from (line for _, line in storage.scan(log.TABLE, log.ENTRY, log.END))
     except StorageInUse:

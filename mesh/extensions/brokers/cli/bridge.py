@@ -37,7 +37,7 @@ from mesh.extensions.observe.cli.page import WebOptions, open_page
 from mesh.extensions.observe.web.own_node import OwnNode
 
 READY_S = 3.0  # the first line waits this long for the broker
-NAME_CHARS_MAX = 40  # of the part of the bridge's name that it takes from the host or the node
+NAME_CHARS_MAX = 40  # length of the part of the bridge's name that it takes from the host or the node
 
 
 def main(

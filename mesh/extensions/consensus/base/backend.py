@@ -16,13 +16,13 @@ from mesh.base.errors import ValueRefused
 
 TIMEOUT_S = 5.0  # how long a call waits for a majority, by default; several elections fit into it
 KEY_BYTES_MAX = 2048  # a name and a key of a program fit
-TRANSACTION_BYTES_MAX = 224 << 10  # of its keys and values, so that it fits into one message between members
+TRANSACTION_BYTES_MAX = 224 << 10  # size of its keys and values, so that it fits into one message between members
 OPERATIONS_MAX = 128  # in each of the three parts of a transaction; etcd's default
 PAGE_ENTRIES_MAX = 1000
 
 
 class StoredKey(Struct, frozen=True, array_like=True, gc=False):
-    """A key with its value. ``created``, ``modified``: the revisions of its first and last put. ``lease``: or 0."""
+    """A key and its value, with the revisions of its first and last put. ``lease`` is 0 if it has no lease."""
 
     key: bytes
     value: bytes
@@ -32,7 +32,7 @@ class StoredKey(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Range(Struct, frozen=True, array_like=True, gc=False):
-    """The keys from ``start`` up to, but without, ``end``. Neither is empty."""
+    """The keys from ``start`` (inclusive) to ``end`` (exclusive). Neither is empty."""
 
     start: bytes
     end: bytes
@@ -78,7 +78,7 @@ class Put(Struct, frozen=True, array_like=True, gc=False, tag=0):
 
 
 class Delete(Struct, frozen=True, array_like=True, gc=False, tag=1):
-    """Delete a key. If it is absent, this is no change."""
+    """Delete a key. If it is absent, nothing changes."""
 
     key: bytes
 

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lock import Lock
 
 LOST = 75  # the exit code; EX_TEMPFAIL of sysexits.h
-NOTICE = 0.2  # of the time to live: between the SIGTERM for the command and the end of the lease
-REPORTS = 20  # of the deadline to the guard, in one time to live
+NOTICE = 0.2  # fraction of the time to live: between the SIGTERM for the command and the end of the lease
+REPORTS = 20  # how often the deadline is reported to the guard in one time to live
 
 
 class HeldCommand:

@@ -24,7 +24,7 @@ from mesh.extensions.consensus.embedded.wire import (
 
 GRACE_S = 1.0  # a new leader leaves each lease this long for a renewal, or a third of its time to live if that is less
 AGAIN_S = 1.0  # until an expiry or a checkpoint that was not applied is proposed again
-CHECKPOINT_AFTER = 0.4  # of the time to live; a holder renews before that, so most leases need none
+CHECKPOINT_AFTER = 0.4  # fraction of the time to live; a holder renews before that, so most leases need none
 CHECKPOINT_MAX_S = 60.0  # at most this long between two; a restart of the voters can add this much to a lease
 WATCHES_MAX = 10_000  # whose positions are remembered; beyond it, all search the history again
 

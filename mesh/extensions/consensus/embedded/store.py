@@ -58,7 +58,7 @@ class Limits:
 
     keys_bytes_max: int = 64 << 20  # a snapshot is made in one piece; beyond it, a write that adds bytes is refused
     history_bytes_max: int = 16 << 20  # 20,000 small changes; a watch that is further behind raises ``Compacted``
-    results_bytes_max: int = 4 << 20  # of 14,000 transactions with an id; an older one cannot be repeated
+    results_bytes_max: int = 4 << 20  # enough for 14,000 transactions with an id; an older one cannot be repeated
     leases_max: int = 10_000  # the leader looks at each when it is elected; further ones are refused
 
 

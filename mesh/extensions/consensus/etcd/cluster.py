@@ -49,7 +49,7 @@ class Call:
     why: str = ""  # after ``NoQuorum``: its cause, and its remedy
     remedy: str = ""
     deadline: asyncio.Timeout = field(init=False)
-    patience: asyncio.Timeout = field(init=False)  # of the present attempt
+    patience: asyncio.Timeout = field(init=False)  # timeout of the present attempt
 
 
 class Cluster:

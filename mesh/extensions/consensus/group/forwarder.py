@@ -20,8 +20,8 @@ from mesh.transport.base import Timer
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
-CALLS_MAX = 65_536  # that wait on one member; a further one raises ConsensusFull
-SENT_MAX = 1024  # of them on their way; the others wait within their timeout
+CALLS_MAX = 65_536  # calls that wait on one member; a further one raises ConsensusFull
+SENT_MAX = 1024  # calls in flight; the others wait within their timeout
 TICK_S = 0.025  # while calls wait
 PATIENCE_S = 0.5  # after this time without an answer, or a third of its timeout, a call looks for another leader
 RESEND_S = 1.0  # and after this time it is sent to the same leader again

@@ -41,7 +41,7 @@ TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader
 QUIET_S = 0.1  # before that, it waits for such a pause between writes
 LINGER_S = 0.5  # the longest wait for that pause
 PEEK_S = 1.0  # for the answer of one voter, beyond the wait that was asked for
-INDEX_BITS = 40  # of an index in the log, where it shares a number with the term
+INDEX_BITS = 40  # width of an index in the log, where it shares a number with the term
 AGAIN_S = 0.05
 
 _encode = msgpack.Encoder().encode

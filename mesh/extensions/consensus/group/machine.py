@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-VALUE_BYTES_MAX = 240 << 10  # of one command, query or result, so that it fits into one message
+VALUE_BYTES_MAX = 240 << 10  # size of one command, query or result, so that it fits into one message
 GENERATION_BITS = 31  # a generation is below 2**31
 GENERATION_STEP = 256  # and at least this much above each one that was known when it began, except after a restore
 

@@ -47,7 +47,7 @@ def next_step(survey: Survey, me: NodeId, *, was_voter: bool) -> Step:
 
 
 async def rejoin(context: Context, directory: Directory, voters: Voters, former_group: str) -> None:
-    """Return when this node votes, or is no voter. ``former_group`` is that of its log, if it has one."""
+    """Return when this node votes, or is not a voter. ``former_group`` is that of its log, if it has one."""
     await context.catch_up()
     last_step: Step = "wait"
     while True:

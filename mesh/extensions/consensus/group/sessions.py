@@ -12,7 +12,7 @@ from mesh.extensions.consensus.group.machine import StateMachine
 from mesh.extensions.consensus.group.wire import Advance, Commands, OpenSession
 
 SESSIONS_MAX = 4096  # one for each run of a member; beyond it the least recently used expires
-RESULT_BYTES_MAX = 32 << 20  # of results that may be asked for again; the same
+RESULT_BYTES_MAX = 32 << 20  # size of results that may be asked for again; the same
 RESULT_OVERHEAD_BYTES = 64
 
 _decode_entry = msgpack.Decoder(OpenSession | Commands | Advance).decode

@@ -46,11 +46,11 @@ class Settings:
     election_ns: int = 750_000_000  # a follower waits one to two times this, so a silent leader is replaced within 2 s
     takeover_ns: int = 25_000_000  # between the voters' turns after `peer_ended`; guess: a round trip and two writes
     commit_delay_ns: int = 0  # how long a new commit index may wait for entries to travel with
-    message_bytes_max: int = 128 << 10  # of entries or of a snapshot's part; a larger entry travels alone
+    message_bytes_max: int = 128 << 10  # size of entries or of a snapshot's part; a larger entry travels alone
     in_flight_bytes_max: int = 1 << 20  # sent to one follower and not acknowledged; one message may exceed it
     uncommitted_bytes_max: int = 8 << 20  # beyond it `propose` raises Busy
-    reads_max: int = 65_536  # that wait for a majority; beyond it `read` raises Busy
-    trailing_bytes_max: int = 1 << 20  # of entries kept in memory behind a snapshot, for followers that lag a little
+    reads_max: int = 65_536  # reads that wait for a majority; beyond it `read` raises Busy
+    trailing_bytes_max: int = 1 << 20  # size of entries kept in memory behind a snapshot, for slightly late followers
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat_ns < self.election_ns or self.takeover_ns <= 0:

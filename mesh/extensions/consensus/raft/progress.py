@@ -22,7 +22,7 @@ class Progress:
         self._settings = settings
         self.match = 0  # the follower has the leader's log on disk up to here
         self.round = 0  # the newest that it has answered; 0 until it has answered in this term
-        self.heard_at = now  # of its last answer, or of when the leader began to send to it
+        self.heard_at = now  # time of its last answer, or of when the leader began to send to it
         self.commit_sent = 0
         self._sent = log.last_index
         self._sent_from = log.last_index  # entries up to here are not in flight

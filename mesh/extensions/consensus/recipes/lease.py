@@ -26,8 +26,8 @@ from mesh.extensions.consensus.recipes.evictions import EvictionWatch
 from mesh.protocol.facts import Fact
 from mesh.transport.upkeep import Upkeep
 
-TRUSTED = 0.9  # of the time to live; the rest is for clocks that drift, and for the holder to stop its work
-RENEW_AFTER = 1 / 3  # of the time to live
+TRUSTED = 0.9  # fraction of the time to live; the rest is for clocks that drift, and for the holder to stop its work
+RENEW_AFTER = 1 / 3  # fraction of the time to live
 AGAIN_S = 0.1  # between attempts that fail
 RELEASE_AGAIN_S = 0.5  # the same for a release, which no caller waits for
 CLOSE_S = 2.0  # how long a stop waits for releases; leases that are left expire
@@ -165,7 +165,7 @@ class Claim:
         self.delays_stop = False
         self.is_replayed = False  # it shows a recorded token, and has no lease of its own yet
         self.shared_until = 0.0  # another process may believe for this long that it holds the lock
-        self.error: BaseException | None = None  # that has ended its ``with`` statement
+        self.error: BaseException | None = None  # the error that has ended its ``with`` statement
         self.is_kept = False  # its block has ended, and its task decides when the next caller gets the lock
         # A task sets these two for a lock that it holds (``tasks/execution/leases.py``).
         self.around_write: Callable[[Write], Awaitable[Outcome]] = lambda write: write()  # for ``if_held``

@@ -14,7 +14,7 @@ from mesh.extensions.consensus.base.errors import Compacted, needed_for
 from mesh.extensions.consensus.recipes.lease import Service
 from mesh.extensions.consensus.recipes.values import decode_value
 
-BUFFER_BYTES_MAX = 4 << 20  # of unread changes; beyond it, they wait in the history of the voters
+BUFFER_BYTES_MAX = 4 << 20  # size of unread changes; beyond it, they wait in the history of the voters
 EVENT_BYTES = 256  # what a change counts beside its key and value
 
 

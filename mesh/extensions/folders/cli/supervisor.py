@@ -125,7 +125,7 @@ class FolderSupervisor(Supervisor):
         self._files = RunnerFiles(Path(member.data), folder)
         self._head = self._files.last_good()  # what the current or next process runs
         self._failure: Failure | None = None
-        self._failures = 0  # of the good version, in a row
+        self._failures = 0  # consecutive failures of the good version
         self._pause_s: float | None = None  # how long a process without agents runs
         self._process: TiedProcess
 

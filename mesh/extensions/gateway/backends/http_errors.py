@@ -6,7 +6,7 @@ from typing import Any
 
 from mesh.extensions.gateway.http.outbound import explain_status
 
-BODY_CHARS_MAX = 300  # of a body, in the text of an error
+BODY_CHARS_MAX = 300  # length of a body, in the text of an error
 
 
 def explain_response(response: Any, body: bytes, *, has_token: bool) -> str:

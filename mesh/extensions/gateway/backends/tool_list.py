@@ -11,8 +11,8 @@ import msgspec
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.agents.records import CAPABILITIES_MAX, DESCRIPTION_CHARS_MAX, TITLE_CHARS_MAX, WORD_CHARS_MAX
 
-SHORT_CHARS_MAX = 200  # of a description in a list that would not fit otherwise
-DEPTH_MAX = 28  # of a schema: a shared value has 32 levels, of which the directory takes 4
+SHORT_CHARS_MAX = 200  # length of a description in a list that would not fit otherwise
+DEPTH_MAX = 28  # nesting depth of a schema: a shared value has 32 levels, of which the directory takes 4
 FIELDS_BYTES = 2 * WORD_CHARS_MAX  # what the directory stores with a tool, besides its own texts and schemas
 VALUES = ("const", "default", "enum", "examples")  # keywords whose values are no schemas
 

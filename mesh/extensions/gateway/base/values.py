@@ -30,7 +30,7 @@ NOTHING = "gossamer.null"  # in the metadata of an empty text: it stands for dat
 TEXT = "text"
 PARTS = "parts"
 SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
-KEYS_MAX = 100  # of a data part are compared in that way, which is slow
+KEYS_MAX = 100  # at most this many keys of a data part are compared in that way, which is slow
 YES_OR_NO = {"yes": True, "y": True, "true": True, "no": False, "n": False, "false": False}  # as people answer
 NONE = "gossamer.none"  # in the metadata of an empty text: it stands for None
 

@@ -21,7 +21,7 @@ from mesh.state.space import Space
 # Measuring a space blocks the node for up to 20 µs an operation. One with more operations than this is
 # measured only on request.
 MEASURED_OPERATIONS_MAX = 10_000
-VALUE_CHARS = 100_000  # of a value that is shown by itself
+VALUE_CHARS = 100_000  # length of a value that is shown by itself
 PREVIEWED_BYTES_MAX = 64 << 10  # a larger value is read only when it is opened
 CONFLICTS_MAX = 100  # in one answer, which also has their number
 

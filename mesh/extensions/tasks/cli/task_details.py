@@ -13,10 +13,10 @@ from mesh.cli.output.printer import Output
 from mesh.cli.output.values import show_lines
 
 PROVISIONAL = "only a minority of the task's keepers has this outcome; it may change when the others reconnect"
-VALUE_CHARS_MAX = 2000  # of a value: about one screen
-LINES_MAX = 60  # of the timeline, and of the tree; --json prints all
+VALUE_CHARS_MAX = 2000  # length of a value: about one screen
+LINES_MAX = 60  # lines of the timeline, and of the tree; --json prints all
 TEXT_CHARS_MAX = 100
-STACKS_MAX = 3  # of running steps; --json prints all
+STACKS_MAX = 3  # stacks of running steps; --json prints all
 INDENT = 11
 RETRY_IN_PYTHON = "; `await task.retry()` sends it again"  # each failed child adds it to the error of its parent
 

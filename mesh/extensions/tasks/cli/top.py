@@ -15,7 +15,7 @@ from mesh.cli.input.options import client_of, command, node_options
 from mesh.cli.input.times import read_since
 from mesh.cli.output.printer import Output
 
-RECENT = "1h"  # of the tasks that have ended, only those count that were submitted within this time
+RECENT = "1h"  # finished tasks count only if they were submitted within this time
 ACTIVE = ("initializing", "processing", "checkpointing")
 
 

@@ -58,7 +58,7 @@ def read_arguments(
     known = {default.keys for default in recorded}
     new = []
     for keys, value in _defaults_in(parameters, filled).items():
-        # A default that is no data, such as a connection, belongs to the code.
+        # A default that is not data, such as a connection, belongs to the code.
         with suppress(values.ValueUnfit):
             if keys not in known and all(isinstance(key, str | int) for key in keys):
                 new.append(_Default(keys, values.encode(value), digest(value), function.code.text))

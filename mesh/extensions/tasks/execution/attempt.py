@@ -749,7 +749,7 @@ class RunningAttempt:
         except asyncio.CancelledError as error:
             branch = asyncio.current_task()
             was_cancelled = branch is not None and branch.cancelling() > 0
-            # A cancel by the engine is no outcome: the next run would wait for the function to repeat it.
+            # A cancel by the engine is not an outcome: the next run would wait for the function to repeat it.
             if was_cancelled and not outcomes.is_cancelled_by_engine(self, operation):
                 await outcomes.on_own_cancel(self, operation, error)
             raise

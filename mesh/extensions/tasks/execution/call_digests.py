@@ -19,7 +19,7 @@ from mesh.extensions.tasks.journal.call_records import Digests
 from mesh.extensions.tasks.journal.entries import CallDigested
 
 # Digests are stored under their paths, so these limits and the form of a path must not change.
-PARTS_MAX = 32  # of one call; a value that would need more has one digest as a whole
+PARTS_MAX = 32  # per call; a value that would need more has one digest as a whole
 KEY_CHARS_MAX = 40
 ARGUMENT_LIST = "the list of arguments"
 GIST_DEPTH_MAX = 4

@@ -80,7 +80,7 @@ AGAIN_S = 0.5  # the first pause while keepers are unreachable, or too many task
 AGAIN_MAX_S = 8.0
 BACKOFF_STREAM = "task backoff"  # for ``Context.rng``
 CANCELS_AT_ONCE = 32
-ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
+ERROR_CHARS_MAX = 500  # length of a child's error, where an explanation is added to it
 
 T = TypeVar("T")
 

@@ -695,5 +695,5 @@ def status_of(context: TaskContext) -> Status:
 
 
 def _unnamed() -> str:
-    """Stands for the name of an operation that has no outcome."""
+    """A stand-in for the name of an operation that has no outcome."""
     return ""

@@ -64,7 +64,7 @@ class _Passed(Exception):
 
 
 class _UnknownResult:
-    """Stands for the result of a passed step. A decision by it raises, and an argument with it differs."""
+    """A stand-in for the result of a passed step. A decision by it raises, and an argument with it differs."""
 
     def __bool__(self) -> NoReturn:
         raise TypeError("the result of an added step is not known")
@@ -306,7 +306,7 @@ class _NoTasks:
 
 
 class DryNode:
-    """Stands for ``agent.node``. The methods of ``node_class`` can be passed to steps, and locks are replayed.
+    """A stand-in for ``agent.node``. The methods of ``node_class`` can be passed to steps, and locks are replayed.
 
     ``used`` is the name of anything else that the function has needed.
     """

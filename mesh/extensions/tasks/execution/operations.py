@@ -38,7 +38,7 @@ from mesh.extensions.tasks.journal.submission import encoded
 from mesh.messaging.content.part import is_parts
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
-REFUSAL_CHARS_MAX = 1000  # of the reason why an answer or a given result was refused
+REFUSAL_CHARS_MAX = 1000  # length of the reason why an answer or a given result was refused
 CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}

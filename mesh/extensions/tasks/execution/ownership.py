@@ -19,7 +19,7 @@ from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.scheduling.slots import Slots
 from mesh.extensions.tasks.store.key_settlement import KeySettlement
 
-PRELOADED_BYTES_MAX = 64 << 20  # of the results that one task holds in memory for its replay
+PRELOADED_BYTES_MAX = 64 << 20  # size of the results that one task holds in memory for its replay
 AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
 QUEUED_S = 1.0  # a longer wait for a slot is recorded, so that other nodes can give it as the reason
 

@@ -21,7 +21,7 @@ NEAR_MS = 1000  # entries of format 3 have no delay: each timer that is due so n
 DEADLINES_MAX = 8  # the last ones, which a later timer may share
 OUTCOMES_MAX = 1000  # since the last timer; those before them are not recorded
 TICKS_MAX = 100  # timers of one branch between two calls, so that a loop with ``asyncio.sleep`` fills no journal
-ENTRY_BYTES_MAX = 40 << 10  # of the calls in one entry
+ENTRY_BYTES_MAX = 40 << 10  # size of the calls in one entry
 CALL_OVERHEAD_BYTES = 24  # what a call takes in an entry beside its name
 ENTRY_TIMERS_MAX = 500
 
@@ -88,8 +88,8 @@ class Pace:
         self._clock = clock
         self._has_ended = has_ended
         self._open: dict[str, int] = {}  # when each open call was made
-        self._call_ms = 0  # of the last call
-        self._fired_ms = -1  # of the last timer
+        self._call_ms = 0  # time of the last call
+        self._fired_ms = -1  # time of the last timer
 
         # What the journal lacks. It is written only after a timer has fired, so most functions write nothing.
         self._new_timers: list[FiredTimer] = []

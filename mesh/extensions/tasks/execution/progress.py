@@ -13,7 +13,7 @@ from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
 JOINED_S = 0.05  # parts of a text that come within this time are one event
 PROGRESS_S = 0.1  # progress is written at most this often,
 PROGRESS_PART = 0.01  # and at most each hundredth of the time that the task has run: a day has a thousand events
-TEXT_CHARS_MAX = INLINE_BYTES_MAX // 4 - 8  # of one event; a character has up to four bytes
+TEXT_CHARS_MAX = INLINE_BYTES_MAX // 4 - 8  # per event; a character has up to four bytes
 
 
 class ProgressReports:
@@ -23,11 +23,11 @@ class ProgressReports:
         self._journal = journal
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
-        self._written_at = self._began  # of the last progress
+        self._written_at = self._began  # time of the last progress
         self._progress: Progress | None = None
         self._texts: list[str] = []
         self._chars = 0
-        self._step_try: StepTry | None = None  # that has emitted those texts
+        self._step_try: StepTry | None = None  # the try that has emitted those texts
         self._timer: asyncio.TimerHandle | None = None
 
     def progress(self, fraction: float, text: str | None) -> None:

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.execution.call_order import CallOrder
     from mesh.extensions.tasks.execution.scheduler import Scope
 
-NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
-STEP_CHARS_MAX = 200  # of the name of the step that failed an attempt
+NAMES_BYTES_MAX = 40 << 10  # size of one list in an entry
+STEP_CHARS_MAX = 200  # length of the name of the step that failed an attempt
 NAME_OVERHEAD_BYTES = 5  # the longest header of a string in MessagePack
 RETRY_S = 1.0  # the pause before the second attempt, doubled for each further one
 RETRY_MAX_S = 300.0

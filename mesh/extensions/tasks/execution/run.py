@@ -68,7 +68,7 @@ OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it
 OTHER_CODE_MAX_S = 3600.0
 REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
 QUARANTINE_REOPEN_S = 10.0  # a task that waits for its turn notices a cancel after this time
-REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
+REASON_CHARS_MAX = 3000  # length of the reason for a release, which may quote the application's data
 REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
 SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
 
@@ -513,7 +513,7 @@ class TaskRun:
     ) -> AttemptFailed | Ended | Released:
         """Return the entry that follows from an attempt. ``main`` has called its function."""
         now_ms = self._context.now_ms()
-        # Interruptions come first: a function may catch the cancel, and what it returns then is no result.
+        # Interruptions come first: a function may catch the cancel, and what it returns then is not a result.
         if attempt.why == "canceled":
             return self._canceled(attempt, end_notes.cleanup_note(attempt))
         if attempt.end.unfit:

@@ -86,7 +86,7 @@ class Step:
         self._span: Span | None = None  # of its last try
         self._note = ""  # for ``Uncertain``
         self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
-        self._began_ms = 0  # of its last try
+        self._began_ms = 0  # start time of its last try
         self._duration_ms = 0
 
     async def result(self, *, is_once: bool) -> Any:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from mesh.extensions.tasks.journal.errors import TookTooLong
 
 ROUNDING_S = 1e-6  # a smaller rest counts as none, since a timer for it might not move the clock
-EXCUSED_MAX_S = 3600.0  # of one attempt, so that a step that asks full providers for ever still times out
+EXCUSED_MAX_S = 3600.0  # per attempt, so that a step that asks full providers for ever still times out
 ROUND_TRIP_S = 0.2  # guess: between two pauses of one call, in which it asks the providers again
 
 

@@ -12,7 +12,7 @@ from mesh.base.loggers import FIELDS
 from mesh.messaging.content.spans import Span
 
 BYTES_MAX = 6000  # its end is kept, where the error was raised
-PART_CHARS_MAX = BYTES_MAX // 4  # of one frame or message, so that a long message does not displace all frames
+PART_CHARS_MAX = BYTES_MAX // 4  # length of one frame or message, so that a long message does not displace all frames
 FRAMES_MAX = 30
 ELLIPSIS = "…"
 _ENGINE = ("mesh.extensions.tasks.", "mesh.core.function_threads")

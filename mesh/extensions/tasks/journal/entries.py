@@ -43,7 +43,7 @@ CallKind: TypeAlias = Literal["once", "question", "child"]
 # The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.
 WriteResult: TypeAlias = tuple[int, int, tuple[str, int, int] | None]
 
-FIRED_TIMERS_MAX = 10_000  # of one function; older ones run in real time on replay
+FIRED_TIMERS_MAX = 10_000  # per function; older ones run in real time on replay
 NOTHING = Raw(b"\xc0")  # None in MessagePack
 
 
@@ -175,7 +175,7 @@ class CallDigested(JournalEntry, frozen=True, tag="digested"):
     kind: CallKind
     digests: dict[str, bytes]
     target: str = ""  # the name of its function or task
-    steps: tuple[str, ...] = ()  # that enclose it
+    steps: tuple[str, ...] = ()  # the steps that enclose it
     handles_error: bool = False  # it was called while an exception was being handled
     gist: bytes = b""  # a digest of the closure of a ``once`` without arguments, or of what a question is about
 
@@ -632,7 +632,7 @@ class Progress(JournalEntry, frozen=True, tag="news"):
     text: str | None = None
     stored: Raw = NOTHING
     is_parts: bool | None = None
-    step_try: StepTry | None = None  # that has emitted the value; None outside of steps, and in older entries
+    step_try: StepTry | None = None  # the try that has emitted the value; None outside of steps, and in older entries
 
 
 class AttemptFailed(TimedEntry, frozen=True, tag="attempt"):

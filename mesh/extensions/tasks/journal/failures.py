@@ -28,7 +28,7 @@ from mesh.extensions.tasks.journal.http_responses import Response, describe_head
 TEXT_CHARS_MAX = 3000
 TEXT_BYTES_MAX = 6000  # leaves space for the details where a character takes four bytes
 FAILURE_BYTES_MAX = 16 << 10
-DEPTH_MAX = 12  # of attributes and nested errors; a guess
+DEPTH_MAX = 12  # nesting depth of attributes and nested errors; a guess
 NAMESAKES_MAX = 256  # classes of one name that a rebuilt error inherits from; more make `type()` slow
 HEADER_BYTES = 16  # what MessagePack adds around the text and the details, at most
 CAUSE_DEPTH = 4  # a cause or context counts as this many levels, which bounds the length of a chain
@@ -89,8 +89,8 @@ class _Object(msgspec.Struct, array_like=True):
 
 
 class _Limits(NamedTuple):
-    chars: int  # of each text
-    items: int  # of each collection; 0: no attributes, and no cause
+    chars: int  # length limit of each text
+    items: int  # size limit of each collection; 0: no attributes, and no cause
 
 
 # Each is tried in turn, until the record fits.
@@ -349,7 +349,7 @@ def _line_errors(error: Any, message: str) -> list[dict[str, Any]]:
 
 
 class RecordedObject:
-    """Stands for an object in a recorded exception, such as an HTTP response.
+    """A stand-in for an object in a recorded exception, such as an HTTP response.
 
     Its public scalar attributes, its truth and ``isinstance`` are as in the first run. What the record cannot answer
     raises, since a guess could send the replay down another branch.

@@ -18,7 +18,7 @@ from mesh.extensions.tasks.journal.status import Status
 from mesh.transport.tasks import start_later
 
 GATHER_S = 0.05  # an entry that no caller waits for is delayed by this time, so that others can be sent with it
-BACKLOG_BYTES_MAX = 64 << 20  # of entries that no majority has yet
+BACKLOG_BYTES_MAX = 64 << 20  # size of entries that no majority has yet
 ENTRY_BYTES_MAX = LINE_BYTES_MAX - 128  # leaves space for the reference to a large value
 VALUE_BYTES_MAX = 1 << 30
 

@@ -60,7 +60,7 @@ from mesh.extensions.tasks.journal.undo_records import UndoRecords
 
 KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
 FAILED_KEEP_MS = KEEP_MS  # a failed task can be retried while it stays
-HEAD_CHARS_MAX = 1000  # of a progress text or a question in lists
+HEAD_CHARS_MAX = 1000  # length of a progress text or a question in lists
 
 UNKNOWN = Submitted(name="", namespace="", stored=NOTHING, at_ms=0, by="")  # until the first entry is read
 NO_REQUEST = Requested("resume")

@@ -34,7 +34,7 @@ from mesh.extensions.agents.parameters import Parameters
 from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import Reading
 
-TEXT_CHARS_MAX = 1000  # of the reason in an error, which may quote a large value
+TEXT_CHARS_MAX = 1000  # length of the reason in an error, which may quote a large value
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_outcomes = msgspec.msgpack.Decoder(tuple[msgspec.Raw, Reading, list[tuple[int, failures.Failure]]]).decode

@@ -12,8 +12,8 @@ from mesh.extensions.tasks.journal.errors import TasksFull
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
 
-PENDING_MAX = 10_000  # of one namespace; beyond it something is wrong, and more of them only cost memory
-DELAYED_MAX = 100_000  # of one namespace; each is in its keepers' memory, and is checked once a second
+PENDING_MAX = 10_000  # per namespace; beyond it something is wrong, and more of them only cost memory
+DELAYED_MAX = 100_000  # per namespace; each is in its keepers' memory, and is checked once a second
 ASK_EVERY_S = 1.0
 PENDING = "mesh/tasks/pending"  # asks how many tasks of a namespace wait, of those that the receiver coordinates
 DELAYED = "mesh/tasks/delayed"  # the same for those whose start time has not come

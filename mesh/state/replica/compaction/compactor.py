@@ -33,7 +33,7 @@ from mesh.transport.identity import Origin
 
 READ_BYTES = 4 << 20  # one compaction reads this many bytes of frames, or twice the size of the base if that is more
 REWRITTEN_MULTIPLE = 2  # a compaction may rewrite this many bytes of blocks for each byte that it frees
-DEFERRED_MULTIPLE = 8  # of ``fold_bytes`` and ``fold_frames``: by default about 150,000 small records
+DEFERRED_MULTIPLE = 8  # multiple of ``fold_bytes`` and ``fold_frames``: by default about 150,000 small records
 MEASURE_EVERY_BYTES = 64 << 10  # the volume is measured whenever the logs have changed by this much
 FEW_MEMBERS = 16  # with more members, the cost of asking them before a compaction is considered too
 ASKED_SHARE = 32  # a compaction must then save this multiple of the bytes in those requests and answers

@@ -23,7 +23,7 @@ from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import SpaceState
 from mesh.transport.base import StorageFault
 
-STEP_BYTES = 512 << 10  # of blocks: about 8,000 small records, which a compaction or a stop has to wait for
+STEP_BYTES = 512 << 10  # size of blocks: about 8,000 small records, which a compaction or a stop has to wait for
 STEP_MULTIPLE = 1  # a step converts at least this multiple of the size of the base, which it writes again
 STEP_BYTES_MIN = 64 << 10  # with less free space than for this, the migration waits
 FREE_SPACE_SHARE = 8  # a step takes at most this fraction of the free space, and gives it back when it ends

@@ -14,7 +14,7 @@ import re
 from crdt.core.blocks import DIGEST_BYTES
 from mesh.base.messages import CHUNK_BYTES_MAX, OFFERED_CHUNKS_MAX
 
-LEAST_BYTES = 8 << 10  # of a chunk; a smaller one would waste less at an interruption, but lengthen the offer
+LEAST_BYTES = 8 << 10  # size of a chunk; a smaller one would waste less at an interruption, but lengthen the offer
 SPREAD = 4  # a chunk ends at this multiple of its least size, even if the content has no boundary
 _MULTIPLIER = 0x9E3779B97F4A7C15  # odd, and with evenly mixed bits
 _BOUNDARY = re.compile(rb"\xa5[\x00-\x07]")  # occurs every 8 KiB in random bytes

@@ -32,7 +32,7 @@ from mesh.transport.base import SECOND, StorageFault
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction or a rebuild is running
 KEPT_NS = 60 * SECOND  # a snapshot is dropped if no member has asked for it during this time
-STEP_BYTES = 256 << 10  # of blocks in one job of the thread, which compactions and joins need too
+STEP_BYTES = 256 << 10  # size of blocks in one job of the thread, which compactions and joins need too
 
 
 def is_needed(state: SpaceState) -> bool:

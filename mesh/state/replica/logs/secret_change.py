@@ -32,7 +32,7 @@ from mesh.transport.spool import Bytes
 META = "node"  # the table in which a node stores facts about itself
 KEY = b"mesh"  # in ``META``: a ``MeshRecord``
 NODE_NAME = b"name"  # in ``META``: the name at its latest start, for backups
-COMMIT_BYTES = 8 << 20  # of frames that are prefixed in one commit, which bounds the memory for it
+COMMIT_BYTES = 8 << 20  # size of frames that are prefixed in one commit, which bounds the memory for it
 
 
 class MeshRecord(NamedTuple):
