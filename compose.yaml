@@ -2,7 +2,7 @@
 #
 #     docker compose build
 #     docker run --rm gossamer secret > mesh.secret
-#     docker compose up --detach --scale node=5
+#     docker compose up --wait --scale node=5
 #     docker compose exec node gossamer members
 #
 # With invitations, put the line of `gossamer invite node --replicas 5 --key admin.key` into mesh.secret,
