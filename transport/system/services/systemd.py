@@ -28,6 +28,7 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=notify
+SyslogIdentifier=gossamer
 ExecStart={{command}}
 WorkingDirectory={{folder}}
 {{environment}}
