@@ -1,9 +1,9 @@
-"""Creates asyncio tasks that never start inside the creating call, even if the loop has an eager task factory."""
+"""Starts, cancels and inspects asyncio tasks, and resolves the futures that they wait for."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar
 
@@ -38,3 +38,11 @@ def start_later(
     if loop.get_task_factory() is None:
         return loop.create_task(work, name=name, context=context)  # the simulator's loop keeps account of its tasks
     return asyncio.Task(work, loop=loop, name=name, context=context)
+
+
+async def cancel_and_wait(tasks: Iterable[asyncio.Future[Any]]) -> None:
+    """Cancel ``tasks`` and wait until all have ended. Their results and errors are discarded."""
+    cancelled = list(tasks)
+    for task in cancelled:
+        task.cancel()
+    await asyncio.gather(*cancelled, return_exceptions=True)

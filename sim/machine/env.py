@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Thread, Usage
 from mesh.transport.identity import Suite
 from mesh.transport.spool import Spool, Spools
-from mesh.transport.tasks import unobserved_context
+from mesh.transport.tasks import cancel_and_wait, unobserved_context
 from mesh.transport.upkeep import CURRENT as UPKEEP
 from sim.base.errors import Gone
 from sim.base.occurrence import OWNER, Occurrence
@@ -228,9 +228,7 @@ class OwnEnv(SimEnv):
     async def close(self) -> None:
         await super().close()
         tasks = [task for task in self._tasks if task not in self._released]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(tasks)
 
 
 def settle_disk(process: Process, rng: Random, fates: Sequence[Fate]) -> dict[Fate, int]:

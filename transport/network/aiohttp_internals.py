@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import aiohttp
 
-from ..tasks import start_later
+from ..tasks import cancel_and_wait, start_later
 
 if TYPE_CHECKING:
     from aiohttp.web import RequestHandler, WebSocketResponse
@@ -80,9 +80,7 @@ class Connector(aiohttp.TCPConnector):
         """Give the cancelled dials ``END_S`` to finish their handshakes, and then abort them."""
         if self._let_go:
             await asyncio.wait(self._let_go, timeout=END_S)
-        for connecting in self._let_go:
-            connecting.cancel()
-        await asyncio.gather(*self._let_go, return_exceptions=True)
+        await cancel_and_wait(self._let_go)
 
 
 def _scoped(address: tuple[Any, ...]) -> tuple[Any, ...]:

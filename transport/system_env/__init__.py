@@ -34,7 +34,7 @@ from ..spool import Spool, Spools
 from ..system import at_fork, memory_bytes, result_of
 from ..system.machine_ids import machine_ids
 from ..system.program_end import LastingExecutor, at_program_end
-from ..tasks import start_later
+from ..tasks import cancel_and_wait, start_later
 
 __all__ = ["LoopThread", "SystemEnv"]
 
@@ -115,9 +115,7 @@ class LoopThread:
 
         async def end() -> None:
             rest = asyncio.all_tasks() - {asyncio.current_task()}
-            for task in rest:
-                task.cancel()
-            await asyncio.gather(*rest, return_exceptions=True)
+            await cancel_and_wait(rest)
             with contextlib.suppress(RuntimeError):  # Python 3.12.0 to 3.12.2 begin no thread once a program ends
                 await self._loop.shutdown_default_executor()
 

@@ -15,6 +15,7 @@ from mesh.transport.discovery.pairing_search import searching
 from mesh.transport.handshake import KNOCK
 from mesh.transport.identity import KEY_BYTES, Identity
 from mesh.transport.pairing import MALFORMED, TRIES_MAX, WRONG_CODE, JoinerExchange, Offer, PairingFailed, read_offer
+from mesh.transport.tasks import cancel_and_wait
 
 SEARCH_S = 20.0  # guess: multicast discovery repeats its query within 10 s, and mDNS needs about 2 s
 OTHERS_S = 5.0  # after a refusal: another member of this network may show the code
@@ -153,9 +154,7 @@ class Joiner:
                         return granted
 
     async def _end_visits(self) -> None:
-        for visit in self._visits.values():
-            visit.cancel()
-        await asyncio.gather(*self._visits.values(), return_exceptions=True)
+        await cancel_and_wait(self._visits.values())
 
     def _on_hint(self, hint: Hint) -> None:
         for address in hint.addresses:

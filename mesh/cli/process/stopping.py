@@ -62,7 +62,7 @@ def _function_of(task: asyncio.Task[object]) -> str:
     name = task.get_name()
     awaited: object = task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        if not frame.f_globals.get("__name__", "").startswith(("asyncio.", "mesh.base.waits")):
+        if not frame.f_globals.get("__name__", "").startswith(("asyncio.", "mesh.base.waits", "mesh.transport.tasks")):
             name = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
         awaited = getattr(awaited, "cr_await", None)
     return name

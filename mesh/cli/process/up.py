@@ -49,6 +49,7 @@ from mesh.transport.mesh_keys import text_of
 from mesh.transport.system.files import remove
 from mesh.transport.system.private_files import make_private_folder
 from mesh.transport.system.signals import affordable_grace_s
+from mesh.transport.tasks import cancel_and_wait
 
 SECRET_BYTES_MAX = 4096
 SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
@@ -405,9 +406,7 @@ async def _serve(
         await server.stop()
         await stop_node(node, options, lines)
         await server.end_leave_requests()
-        for task in beside:
-            task.cancel()
-        await asyncio.gather(*beside, return_exceptions=True)
+        await cancel_and_wait(beside)
 
 
 def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -28,7 +28,7 @@ from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
 from mesh.extensions.tasks.api.firm_handle import FirmHandle
 from mesh.extensions.tasks.extension import TasksExtension
 from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import cancel_and_wait, start_later
 
 GATEWAY = "gateway/"
 POLL_S = 5.0  # how often the set of live gateways is checked
@@ -67,9 +67,7 @@ class Push:
                     prune_at = loop.time() + PRUNE_S
                     await self._prune()
         finally:
-            for each in self._followed.values():
-                each.cancel()
-            await asyncio.gather(*self._followed.values(), return_exceptions=True)
+            await cancel_and_wait(self._followed.values())
             await self._http.aclose()
             with suppress(MeshError):
                 self._space.delete(self._me)

@@ -30,6 +30,7 @@ from mesh.extensions.brokers.table import RouteTable
 from mesh.extensions.brokers.targets import TARGETS, Publication
 from mesh.extensions.brokers.via import digest
 from mesh.extensions.connections.supervisor import CALL_S, CHECK_SERVER
+from mesh.transport.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
@@ -158,9 +159,7 @@ class _Session:
         except (Exception, asyncio.CancelledError):  # not when it is collected, after its loop was closed
             self._is_over = True
             self._changed.set()
-            for each in (tasks := (*loops, *self._tasks)):
-                each.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait((*loops, *self._tasks))
             self._count_lost_at_end()
             raise
 

@@ -27,7 +27,7 @@ from mesh.core.extension import Context, Extension, wait_while
 from mesh.extensions.http.request_checks import CALLER, App, Receive, Scope, Send
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import cancel_and_wait, start_later
 
 SESSION = b"mcp-session-id"
 VERSION = b"mcp-protocol-version"
@@ -105,9 +105,7 @@ class OpenCalls(Extension):
                 except MeshError as failed:
                     trouble = failed
         finally:
-            for attempt in attempts:
-                attempt.cancel()
-            await asyncio.gather(*attempts, return_exceptions=True)
+            await cancel_and_wait(attempts)
         if trouble is not None:
             log.warning("an MCP cancel did not reach all members, so its call may continue: %s", trouble)
 

@@ -35,6 +35,7 @@ from mesh.extensions.brokers.errors import RouteStopped
 from mesh.extensions.brokers.via import digest
 from mesh.extensions.observe.cli.page import WebOptions, open_page
 from mesh.extensions.observe.web.own_node import OwnNode
+from mesh.transport.tasks import cancel_and_wait
 
 READY_S = 3.0  # the first line waits this long for the broker
 NAME_CHARS_MAX = 40  # length of the part of the bridge's name that it takes from the host or the node
@@ -131,7 +132,7 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         page = await opened.enter_async_context(open_page(web, own))
         node = await _start(options)
         tasks: list[asyncio.Task[Any]] = []
-        opened.push_async_callback(_cancel, tasks)
+        opened.push_async_callback(cancel_and_wait, tasks)
         opened.push_async_callback(stop_node, node, options, lines)
         if page:
             await opened.enter_async_context(_shown_on_page(node, own, over))
@@ -162,9 +163,3 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
             await ended
         except RouteStopped as failed:
             raise ControlError(f"the route has stopped: {failed.reason}", failed.remedy) from None
-
-
-async def _cancel(tasks: list[asyncio.Task[Any]]) -> None:
-    for each in tasks:
-        each.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
