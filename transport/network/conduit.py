@@ -19,7 +19,7 @@ from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSClos
 
 from ..address import is_public
 from ..base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX
-from ..tasks import start_later
+from ..tasks import resolve_if_pending, start_later
 from .aiohttp_internals import send_now
 from .sockets import abort
 
@@ -130,8 +130,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
                     await self._socket.close()  # else aiohttp warns of a leak
 
     def _end(self, reason: str) -> None:
-        if not self._ended.done():
-            self._ended.set_result(reason)
+        resolve_if_pending(self._ended, reason)
         if self._close_timer is not None:
             self._close_timer.cancel()
         self._queue.clear()

@@ -22,7 +22,7 @@ from functools import partial
 
 from ..runtime.process_forks import hold
 from ..system.network import close_quietly
-from ..tasks import start_later
+from ..tasks import resolve_if_pending, start_later
 from ..timeouts import FACTOR_MAX, Countdown, GrowingTimeouts
 from .sockets import abort, tune_socket
 
@@ -132,7 +132,7 @@ class Acceptor:
         """Wait until the kernel holds a whole TLS ClientHello. Raises ``OSError`` for other data, or at the end."""
         ready: asyncio.Future[None] = self._loop.create_future()
         try:
-            self._loop.add_reader(accepted, _resolve, ready)
+            self._loop.add_reader(accepted, resolve_if_pending, ready)
         except NotImplementedError:
             return  # the loop on Windows cannot wait without reading, so TLS starts at once
         try:
@@ -178,11 +178,6 @@ class Acceptor:
         self._upgrading.pop(entry, None)
         if entry.protocol is not None:
             self._by_protocol.pop(entry.protocol, None)
-
-
-def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
 
 
 class _PendingSocket:

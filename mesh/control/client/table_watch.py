@@ -14,7 +14,7 @@ from mesh.base.errors import AnswerLost
 from mesh.control.client.connection import Attempt, Connection, member_of
 from mesh.control.session import Channel, Lost
 from mesh.control.table_requests import WatchTable
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import resolve_if_pending, start_later
 
 
 class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):
@@ -101,8 +101,7 @@ async def _hold(connection: Connection, request: WatchTable, begun: asyncio.Futu
     except Exception as error:  # noqa: BLE001 - the reader of the watch raises it
         outcome = error
     finally:
-        if not begun.done():
-            begun.set_result(outcome)
+        resolve_if_pending(begun, outcome)
 
 
 def _cancel(loop: asyncio.AbstractEventLoop, task: asyncio.Task[None]) -> None:

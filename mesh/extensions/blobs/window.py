@@ -17,7 +17,7 @@ from mesh.extensions.blobs.batcher import PATIENCE_S, Outcome
 from mesh.extensions.blobs.wire import KeeperRequest
 from mesh.extensions.storage.batcher import ANSWERED_S
 from mesh.transport.identity import NodeId
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import resolve_if_pending, start_later
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,8 +80,7 @@ class Windows:
             window.size = 1
             # Otherwise each of them would wait for a timeout of its own, one after the other.
             for _, outcome in window.waiting:
-                if not outcome.done():
-                    outcome.set_result(answer)
+                resolve_if_pending(outcome, answer)
         elif took_s > self._limits.delay_s:
             window.size = max(1, min(window.size, fitting))
         elif fitting > window.size:

@@ -22,6 +22,7 @@ from mesh.extensions.brokers.table import LOOK_S, SPREAD_S, RouteTable
 from mesh.extensions.gateway.base.external_functions import add_function
 from mesh.messaging.content.received import Request, handling
 from mesh.messaging.topics.subscription import Subscription, TopicMessage
+from mesh.transport.tasks import resolve_if_pending
 
 QUEUED_MAX = 256  # records that wait for the broker, and are sent together; further ones wait in their source
 SIGNED_S = 0.05  # what this node has just published reaches its own subscriptions within this time
@@ -76,8 +77,7 @@ class _Outbound(Flow):
         self.counts.delivered += not refusal
         if item.confirmed is not None:
             self.counts.rejected += bool(refusal)
-            if not item.confirmed.done():
-                item.confirmed.set_result(refusal)
+            resolve_if_pending(item.confirmed, refusal)
         else:
             if refusal:
                 await self.reject(item.record, refusal)
@@ -236,8 +236,7 @@ class FromCalls(_Outbound):
 
     async def close(self) -> None:
         for each in self._waiting:
-            if not each.done():
-                each.set_result("the route has stopped, and the message may or may not have arrived")
+            resolve_if_pending(each, "the route has stopped, and the message may or may not have arrived")
         while not self._queue.empty():  # callers that wait for space in the queue continue
             self._queue.get_nowait()
             await asyncio.sleep(0)

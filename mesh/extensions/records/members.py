@@ -16,6 +16,7 @@ from mesh.extensions.records.log import is_majority, is_majority_of
 from mesh.extensions.records.wire import Config
 from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import resolve_if_pending
 
 COPIES = 3
 MINORITY_S = 30.0  # a minority continues after the other keepers were silent for this long
@@ -57,13 +58,13 @@ class Members:
         # Rights may have changed although ``Context.peers`` is still the same object.
         self._peers = None
         for woken in self._waiting:
-            _wake(woken)
+            resolve_if_pending(woken)
 
     async def changed(self, timeout: float | None, woken: asyncio.Future[None] | None = None) -> None:
         """Return when a member has changed, after ``timeout`` seconds, or when the future ``woken`` is done."""
         loop = asyncio.get_running_loop()
         woken = woken or loop.create_future()
-        timer = None if timeout is None else loop.call_later(timeout, _wake, woken)
+        timer = None if timeout is None else loop.call_later(timeout, resolve_if_pending, woken)
         self._waiting[woken] = None
         try:
             await woken
@@ -393,8 +394,3 @@ class Members:
 def _has_crashed(peer: Peer) -> bool:
     """Whether its process has ended without leaving the mesh."""
     return peer.state == "down" and peer.cause == "closed"
-
-
-def _wake(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)

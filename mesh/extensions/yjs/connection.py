@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from mesh.extensions.yjs.wire import CloseCode, MessageTooLarge
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import resolve_if_pending, start_later
 
 REASON_BYTES_MAX = 123  # limit for the reason in a close frame (RFC 6455, section 5.5)
 CLOSE_S = 2.0  # for a client to confirm the close (a guess)
@@ -58,8 +58,7 @@ class Connection:
         self._filled.set()
 
     def close(self, code: CloseCode, reason: str) -> None:
-        if not self.closed.done():
-            self.closed.set_result((code, reason))
+        resolve_if_pending(self.closed, (code, reason))
 
     async def run(self, socket: Socket, on_message: Callable[[bytes], None]) -> tuple[CloseCode, str]:
         """Pass messages both ways until either side closes, and return why."""

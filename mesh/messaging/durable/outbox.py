@@ -48,7 +48,7 @@ from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.backoff import FULL_JITTER, pause_after
 from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
-from mesh.transport.tasks import unobserved_context
+from mesh.transport.tasks import resolve_if_pending, unobserved_context
 from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_MESSAGES = 256  # in flight to one receiver, whose queue holds four times as many
@@ -188,8 +188,7 @@ class Outbox:
         stored: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def saved() -> None:
-            if not stored.done():
-                stored.set_result(None)
+            resolve_if_pending(stored)
 
         def lost(fault: StorageFault) -> None:
             self._shares.take(to, -message.size)

@@ -18,6 +18,7 @@ from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.scheduling.slots import Slots
 from mesh.extensions.tasks.store.key_settlement import KeySettlement
+from mesh.transport.tasks import resolve_if_pending
 
 PRELOADED_BYTES_MAX = 64 << 20  # size of the results that one task holds in memory for its replay
 AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
@@ -98,7 +99,7 @@ class Ownership:
         loop = asyncio.get_running_loop()
         woken: asyncio.Future[None] = loop.create_future()
         self._waiting[woken] = holds
-        timer = None if seconds is None else loop.call_later(max(0.0, seconds), _wake, woken)
+        timer = None if seconds is None else loop.call_later(max(0.0, seconds), resolve_if_pending, woken)
         try:
             await woken
         finally:
@@ -111,7 +112,7 @@ class Ownership:
         """Wake each ``wait`` whose condition is true. Call this after a change that a condition may read."""
         for woken, holds in self._waiting.items():
             if holds():
-                _wake(woken)
+                resolve_if_pending(woken)
 
     def has_news(self) -> bool:
         """Return whether entries are under way, or a ``wait`` is about to return."""
@@ -217,8 +218,3 @@ class Ownership:
             return await retry(lambda: self.journal.load(stored), KeepersUnreachable, AGAIN_S, is_upkeep=True)
         except UnknownBlob as expired:
             raise Fatal(f"a large value of the task has expired, 90 days after it was stored: {expired.blob}") from None
-
-
-def _wake(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
