@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from mesh.transport.base import SECOND
+from mesh.transport.tasks import awaiting_frames
 from sim.base.errors import Deadlock, SimError
 from sim.base.interrupts import interruptible
 from sim.base.plan import Demand, Plan
@@ -263,10 +264,8 @@ class TimeControl:
 def _waits_at(task: asyncio.Task[Any]) -> str:
     """Describe the chain of awaits in which ``task`` is suspended."""
     places = []
-    awaited: Any = task.get_coro()
-    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+    for frame in awaiting_frames(task):
         places.append(f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}")
-        awaited = awaited.cr_await
     return f"it waits at {' > '.join(places)}"
 
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine, Iterable, Iterator
 from contextvars import Context, ContextVar, copy_context
+from types import FrameType
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -51,3 +52,11 @@ async def cancel_and_wait(tasks: Iterable[asyncio.Future[Any]]) -> None:
 def resolve_if_pending(future: asyncio.Future[Any], result: object = None) -> None:
     if not future.done():
         future.set_result(result)
+
+
+def awaiting_frames(task: asyncio.Task[Any]) -> Iterator[FrameType]:
+    """Yield the frames of a suspended task. ``Task.get_stack`` has only the outermost one."""
+    coroutine: Any = task.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = getattr(coroutine, "cr_await", None)

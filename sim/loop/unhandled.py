@@ -7,6 +7,7 @@ import traceback
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from mesh.transport.tasks import awaiting_frames
 from sim.base.occurrence import Owner
 from sim.base.place import is_of_library
 
@@ -80,11 +81,9 @@ def could_be_handled(
 
 def _holds(holder: asyncio.Task[Any], task: asyncio.Task[Any]) -> bool:
     """Whether a local variable of ``holder`` is ``task``, or a collection with it."""
-    coroutine: Any = holder.get_coro()
-    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+    for frame in awaiting_frames(holder):
         for value in frame.f_locals.values():
             members = [*value, *value.values()] if isinstance(value, dict) else value
             if value is task or (isinstance(members, list | tuple | set) and any(item is task for item in members)):
                 return True
-        coroutine = coroutine.cr_await
     return False

@@ -13,6 +13,7 @@ from functools import partial
 from mesh.core.node import HAND_OVER_S
 from mesh.transport.system import aside
 from mesh.transport.system.signals import HANG_UP, on_stop_signal
+from mesh.transport.tasks import awaiting_frames
 
 REPEAT_S = 0.25  # a signal this soon after the first is a copy: `timeout` and `uv run` pass on what the group also gets
 CLOSE_S = 30.0  # for gateways, quota rights and the last writes to disk; a guess: together they wait at most 10 s
@@ -60,11 +61,9 @@ def _still_running(loop: asyncio.AbstractEventLoop) -> list[str]:
 def _function_of(task: asyncio.Task[object]) -> str:
     """The innermost function that ``task`` waits in, outside asyncio and the shared waits."""
     name = task.get_name()
-    awaited: object = task.get_coro()
-    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+    for frame in awaiting_frames(task):
         if not frame.f_globals.get("__name__", "").startswith(("asyncio.", "mesh.base.waits", "mesh.transport.tasks")):
             name = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
-        awaited = getattr(awaited, "cr_await", None)
     return name
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from types import FrameType
 from typing import Any
 
 from mesh.core.function_threads import thread_frames
@@ -13,6 +12,7 @@ from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Operation
 from mesh.extensions.tasks.execution.tracebacks import stack_of
 from mesh.extensions.tasks.journal.wire import RUNNING_MAX, RunningStep
+from mesh.transport.tasks import awaiting_frames
 
 
 def running_steps(attempt: RunningAttempt) -> list[RunningStep]:
@@ -23,22 +23,14 @@ def running_steps(attempt: RunningAttempt) -> list[RunningStep]:
 
     def describe(step: Operation, caller: asyncio.Task[Any]) -> RunningStep:
         duration_ms = round((now - step.try_began) * 1000)
-        stack = stack_of([*_awaiting(caller), *in_threads.get(step, ())])
+        stack = stack_of([*awaiting_frames(caller), *in_threads.get(step, ())])
         kind = "once" if step.is_once else "step"
         return RunningStep(kind, step.name[:STEP_CHARS_MAX], now_ms - duration_ms, duration_ms, stack)
 
     if not attempt.branches and attempt.main is not None:
-        return [RunningStep("function", "", None, None, stack_of(_awaiting(attempt.main)))]
+        return [RunningStep("function", "", None, None, stack_of(awaiting_frames(attempt.main)))]
     return [describe(step, attempt.branches[step]) for step in islice(_in_function(attempt.branches), RUNNING_MAX)]
 
 
 def _in_function(operations: Iterable[Operation]) -> Iterator[Operation]:
     return (operation for operation in operations if operation.scope is not None and not operation.waits)
-
-
-def _awaiting(task: asyncio.Task[Any]) -> Iterator[FrameType]:
-    """Yield the frames of a suspended task. ``Task.get_stack`` has only the outermost one."""
-    coroutine: Any = task.get_coro()
-    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-        yield frame
-        coroutine = coroutine.cr_await
