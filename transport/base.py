@@ -367,3 +367,7 @@ class Env(Protocol):
 
     async def close(self) -> None:
         """Release sockets and threads. The code that created the environment calls this after the node has stopped."""
+
+
+def ignore(*_: object) -> None:
+    """The callback of a link, conduit or discovery that has no owner yet, or has ended."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer
+from .base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer, ignore
 from .errors import PeerFault
 from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
@@ -28,10 +28,6 @@ RECEIPT_BYTES = 2 << 10  # may arrive without a receipt; between the probes of a
 RECEIPT_NS = 200 * MILLISECOND  # the delay of a receipt; a peer is suspected 300 ms after an unanswered probe
 PROBES_MAX = 8  # unanswered probes that are remembered; the answer to a later one confirms as much
 NOTHING_SENT = (0,) * len(Lane)
-
-
-def ignore(*_: object) -> None:
-    """The callback of a link or conduit that has no owner."""
 
 
 @dataclass(slots=True)

@@ -14,7 +14,7 @@ import hashlib
 from collections import deque
 from collections.abc import Callable
 
-from .base import Conduit, DialFailed, DialFault, Env, Listener, Timer
+from .base import Conduit, DialFailed, DialFault, Env, Listener, Timer, ignore
 
 WIRE_BYTES = 256 << 10  # delivered in one turn of the loop; about the size of a socket's buffer
 FIRST_PORT = 40_000
@@ -23,10 +23,6 @@ FIRST_PORT = 40_000
 def _split(address: str) -> tuple[str, int] | None:
     host, colon, port = address.rpartition(":")
     return (host, int(port)) if host and colon and port.isdigit() and int(port) < 65536 else None
-
-
-def _nothing(*_: object) -> None:
-    pass
 
 
 class MemoryConduit:
@@ -38,10 +34,10 @@ class MemoryConduit:
     def __init__(self, network: MemoryNetwork, host: str, remote: str, binding: bytes) -> None:
         self.remote = remote
         self.binding = binding
-        self.on_message: Callable[[bytes], None] = _nothing
-        self.on_part: Callable[[], None] = _nothing  # never called, since messages arrive whole
-        self.on_drained: Callable[[], None] = _nothing
-        self.on_close: Callable[[str], None] = _nothing
+        self.on_message: Callable[[bytes], None] = ignore
+        self.on_part: Callable[[], None] = ignore  # never called, since messages arrive whole
+        self.on_drained: Callable[[], None] = ignore
+        self.on_close: Callable[[str], None] = ignore
         self.host = host
         self.other = self  # the other end, which the network sets when both exist
         self._network = network
@@ -105,9 +101,9 @@ class MemoryConduit:
 
     def _closed(self, reason: str) -> None:
         on_close = self.on_close
-        self.on_close = _nothing
-        self.on_message = _nothing
-        self.on_drained = _nothing
+        self.on_close = ignore
+        self.on_message = ignore
+        self.on_drained = ignore
         on_close(reason)
 
 

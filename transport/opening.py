@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .base import SECOND, Conduit, Env, Timer
+from .base import SECOND, Conduit, Env, Timer, ignore
 from .errors import HandshakeCut, HandshakeError, HandshakeTimeout, KeyInUse
 from .handshake import (
     BOOT_BYTES,
@@ -25,7 +25,7 @@ from .handshake import (
 )
 from .identity import Identity, Mesh, NodeId
 from .lanes import DEFAULT, LanesConfig
-from .link import EstablishedLink, detach, ignore
+from .link import EstablishedLink, detach
 from .timeouts import Countdown
 
 HANDSHAKE_TIMEOUT_NS = 5 * SECOND

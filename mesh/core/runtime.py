@@ -77,13 +77,13 @@ from mesh.state.replica.model.fork_proof import hear
 from mesh.state.spaces import Spaces
 from mesh.state.unfinished_fetches import load_unfinished, store_unfinished
 from mesh.transport.address import for_others
-from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Storage, Thread, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Storage, Thread, Timer, ignore
 from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.errors import KeyCopied, PeerFault
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
 from mesh.transport.handshake import BOOT_BYTES
 from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink, ignore
+from mesh.transport.link import EstablishedLink
 from mesh.transport.offload import offloaded
 from mesh.transport.runtime.switch_interval import TUNING
 from mesh.transport.upkeep import never, next_of

@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
+from mesh.transport.base import ignore
 from mesh.transport.errors import (
     BadCertificate,
     Declined,
@@ -29,7 +30,6 @@ from mesh.transport.errors import (
 )
 from mesh.transport.handshake import CREDENTIAL_BYTES_MAX
 from mesh.transport.identity import Identity, NodeId
-from mesh.transport.link import ignore
 from mesh.trust.statements import HASH, ReplicaInvitation
 from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
 from mesh.trust.witnesses import WITNESSES_MAX, chain_of, is_witnessed

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from mesh.transport.base import Announcement, Hint
+from mesh.transport.base import Announcement, Hint, ignore
 from mesh.transport.discovery.lan_multicast import GATHER_NS
 from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, SendAnswer
 from mesh.transport.errors import Misuse
@@ -18,10 +18,6 @@ from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
 from sim.machine.machine import Process
 from sim.machine.network import GroupMember, Network
-
-
-def _ignore(_: Hint) -> None:
-    """Discard a hint that arrives after ``stop``."""
 
 
 class SimLanMulticast:
@@ -33,7 +29,7 @@ class SimLanMulticast:
         self._network = network
         self.process = process
         self._core: LanMulticastCore | None = None
-        self._on_hint: Callable[[Hint], None] = _ignore
+        self._on_hint: Callable[[Hint], None] = ignore
         self._timer: Occurrence | None = None
         self._is_mute = False  # a node that listens only on loopback sends nothing
         self._sent = 0
@@ -59,7 +55,7 @@ class SimLanMulticast:
 
     async def stop(self) -> None:
         self._core = None
-        self._on_hint = _ignore
+        self._on_hint = ignore
         self._network.segment.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()

@@ -20,12 +20,12 @@ from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from ..address import host_of
-from ..base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint
+from ..base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint, ignore
 from ..config import DialerConfig
 from ..errors import HandshakeCut, HandshakeTimeout, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
 from ..handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven, refused
 from ..identity import Identity, Mesh, NodeId
-from ..link import EstablishedLink, Traffic, ignore
+from ..link import EstablishedLink, Traffic
 from ..opening import KeyCheck, Opening, Refusal, assume_unused
 from ..timeouts import GrowingTimeouts
 from .candidates import Candidate, CandidateTable

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
 
-from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer
+from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer, ignore
 from ..discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, NodeFound, SendAnswer
 from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
 from ..identity import NodeId
@@ -37,7 +37,7 @@ class LanMulticast:
         self._read_interfaces = interfaces
         self._port = port
         self._core: LanMulticastCore | None = None  # only between ``start`` and ``stop``
-        self._on_hint: Callable[[Hint], None] = _ignore
+        self._on_hint: Callable[[Hint], None] = ignore
         self._loopback_only = False
         self._listens_at: Callable[[str], bool] = lambda host: True
         self._sockets: dict[int, MulticastSockets] = {}  # by IP version
@@ -94,7 +94,7 @@ class LanMulticast:
 
     async def stop(self) -> None:
         """Close the sockets and cancel the timers. No hint follows."""
-        self._on_hint = _ignore
+        self._on_hint = ignore
         self._core = None
         for timer in self._timers.values():
             timer.cancel()
@@ -247,7 +247,3 @@ def _host_of(source: tuple[Any, ...]) -> str:
         except OSError:
             pass  # the interface was removed, so the address is unreachable anyway
     return host
-
-
-def _ignore(_: Hint) -> None:
-    """Drop a hint that arrives after ``stop``."""

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ..base import SECOND, Announcement, Env, Hint, Timer
+from ..base import SECOND, Announcement, Env, Hint, Timer, ignore
 from ..network.interfaces import Interface, Interfaces, system_interfaces
 from ..offload import offloaded
 from .mdns_core import ROUND_NS
@@ -37,7 +37,7 @@ class MulticastDns:
     def __init__(self, env: Env, *, interfaces: Interfaces = system_interfaces) -> None:
         self._env = env
         self._read_interfaces = interfaces
-        self._on_hint: Callable[[Hint], None] = _ignore
+        self._on_hint: Callable[[Hint], None] = ignore
         self._task: Timer | None = None
         self._ended = asyncio.Event()
         self._changed = asyncio.Event()
@@ -81,7 +81,7 @@ class MulticastDns:
 
     async def stop(self) -> None:
         """Withdraw the records, and close the sockets. No hint follows."""
-        self._on_hint = _ignore
+        self._on_hint = ignore
         if self._task is not None:
             self._task.cancel()
         if self._state != "not started":  # a task that is cancelled before its first step never sets the event
@@ -152,7 +152,3 @@ def _is_used(address: Interface, announcement: Announcement) -> bool:
 def _by_interface(addresses: list[Interface]) -> list[tuple[Interface, ...]]:
     names = dict.fromkeys(address.name for address in addresses)
     return [tuple(address for address in addresses if address.name == name) for name in names]
-
-
-def _ignore(_: Hint) -> None:
-    """Drop a hint that arrives after ``stop``."""

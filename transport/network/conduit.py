@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSCloseCode, WSMessage, WSMsgType
 
 from ..address import is_public
-from ..base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX
+from ..base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, ignore
 from ..tasks import resolve_if_pending, start_later
 from .aiohttp_internals import send_now
 from .sockets import abort
@@ -54,10 +54,10 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         self.binding = binding
         self.is_linked = False
         self.is_far = is_public(transport.get_extra_info("peername"))
-        self.on_message: Callable[[bytes], None] = _ignore
-        self.on_part: Callable[[], None] = _ignore
-        self.on_drained: Callable[[], None] = _ignore
-        self.on_close: Callable[[str], None] = _ignore
+        self.on_message: Callable[[bytes], None] = ignore
+        self.on_part: Callable[[], None] = ignore
+        self.on_drained: Callable[[], None] = ignore
+        self.on_close: Callable[[str], None] = ignore
         self._loop = asyncio.get_running_loop()
         self._socket = socket
         self._transport = transport
@@ -124,7 +124,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
                 self._end(reason)
                 reader.cancel()
                 self.on_close(self._reason or reason)
-                self.on_message = self.on_part = self.on_drained = self.on_close = _ignore
+                self.on_message = self.on_part = self.on_drained = self.on_close = ignore
                 await asyncio.wait([reader])
                 if isinstance(self._socket, ClientWebSocketResponse):
                     await self._socket.close()  # else aiohttp warns of a leak
@@ -236,10 +236,6 @@ class WebSocketConduit(asyncio.BufferedProtocol):
             send_now(self._socket, payload, kind)
         except (OSError, ClientError):
             abort(self._transport)  # ``connection_lost`` follows, and an unread message may have the reason
-
-
-def _ignore(*_: object) -> None:
-    """A stand-in for the callbacks before there is an owner, and after the end."""
 
 
 def printable(text: str) -> str:

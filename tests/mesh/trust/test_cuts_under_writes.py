@@ -17,8 +17,8 @@ from mesh.control.node_requests import Process
 from mesh.control.trust_requests import Cut, Publish
 from mesh.core.control_request import NotSo
 from mesh.state.base.rights import WriteRights
+from mesh.transport.base import ignore
 from mesh.transport.identity import Origin
-from mesh.transport.link import ignore
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.notice import Notice
 from mesh.trust.statements import Closure, Grant, Privacy, Withdrawal, parse

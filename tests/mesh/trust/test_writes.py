@@ -15,8 +15,8 @@ from gossamer.bench.rights import measure
 from mesh.control.trust_requests import Cut
 from mesh.core.control_request import NotSo
 from mesh.state.base.rights import UNLIMITED, WriteRights
+from mesh.transport.base import ignore
 from mesh.transport.identity import NodeId, Origin
-from mesh.transport.link import ignore
 from mesh.trust import cut
 from mesh.trust.statements import Closure, Grant, Privacy, Revocation, Withdrawal, parse
 from mesh.trust.trust import Trust

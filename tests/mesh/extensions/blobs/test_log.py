@@ -16,7 +16,7 @@ from mesh.extensions.blobs.keeper import Keeper
 from mesh.extensions.blobs.log import chained, rank
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, KeeperRequest, Read
-from mesh.transport.link import ignore
+from mesh.transport.base import ignore
 
 ME = NodeId(bytes(32))
 EPOCHS = [(number, owner) for number in range(1, 4) for owner in "ab"]
