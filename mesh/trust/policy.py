@@ -100,8 +100,13 @@ def request_need(name: str) -> Need:
     return Need("capability", name or ON_MESSAGE)
 
 
+def namespace_of_space(name: str) -> str | None:
+    namespace, slash, _ = name.partition("/")
+    return namespace if slash else None
+
+
 def space_need(title: str, access: Access = "write") -> Need:
-    return Need("space", title, title.partition("/")[0] if "/" in title else None, access)
+    return Need("space", title, namespace_of_space(title), access)
 
 
 def topic_need(topic: str, private: Collection[str]) -> Need:

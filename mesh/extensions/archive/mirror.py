@@ -21,9 +21,10 @@ from mesh.extensions.archive.database import PUT_ROWS, Database
 from mesh.extensions.archive.errors import RowRefused
 from mesh.extensions.archive.interface import Archive, ArchiveQuery, ArchiveRow, valid_time
 from mesh.extensions.archive.items import encode
-from mesh.extensions.archive.visibility import hidden_from, namespace_of_space
+from mesh.extensions.archive.visibility import hidden_from
 from mesh.extensions.archive.wire import OPERATIONS
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import namespace_of_space
 
 if TYPE_CHECKING:
     from mesh.state.space import Space

@@ -8,6 +8,7 @@ from typing import TypeAlias
 from mesh.core.extension import Context
 from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import namespace_of_space
 
 Find: TypeAlias = Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]]
 
@@ -16,11 +17,6 @@ def hidden_from(context: Context, asker: NodeId | None = None) -> frozenset[str]
     """The namespaces that ``asker`` may not see. The default is the caller for which this node acts."""
     private = () if context.rights.trust is None else context.rights.trust.private
     return frozenset(namespace for namespace in private if not context.rights.may_see(namespace, asker))
-
-
-def namespace_of_space(name: str) -> str | None:
-    namespace, slash, _ = name.partition("/")
-    return namespace if slash else None
 
 
 def namespace_of(row: ArchiveRow) -> str | None:

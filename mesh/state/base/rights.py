@@ -32,7 +32,7 @@ from mesh.base.extensions import MANIFESTS
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, NodeId, Origin, fingerprint
 from mesh.trust.cut import Position, position
-from mesh.trust.policy import space_need
+from mesh.trust.policy import namespace_of_space, space_need
 from mesh.trust.trust import Right, Trust
 
 UNLIMITED = 1 << 62
@@ -92,7 +92,7 @@ class WriteRights:
             return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
         # ``public`` is the limit that the log would have in a public namespace. ``private`` applies the cuts at which
         # its namespace became private.
-        privacy = trust.privacy_cuts.get(_namespace(title) or "", [])
+        privacy = trust.privacy_cuts.get(namespace_of_space(title) or "", [])
         if rights := self.grants_of(origin):
             if not _covers(rights, title):
                 return 0
@@ -111,7 +111,7 @@ class WriteRights:
     def _limit_inside(self, rights: Sequence[Right], stream: str, origin: Origin) -> int:
         """Return how far a log counts by those ``rights`` that were valid when its namespace became private."""
         title, _ = read_stream(stream)
-        namespace = _namespace(title) or ""
+        namespace = namespace_of_space(title) or ""
         privacy = self.trust.privacy_cuts.get(namespace, [])
         marked = [right for right in rights if position(privacy, *_mark(namespace, origin.node, right))]
         inside = (choice for choice in _choices(marked) if _is_inside(choice) and _covers(choice, title))
@@ -163,7 +163,7 @@ class WriteRights:
             return []
         if self._has_role(key, title):
             return [LOG_BEGINS]
-        is_private = _namespace(title) in self.trust.private
+        is_private = namespace_of_space(title) in self.trust.private
         choices = _choices([right for right in self.trust.grants(key) if not right.cuts])
         covering = (choice for choice in choices if _covers(choice, title))
         granted = [_prefix(choice) for choice in covering if _is_inside(choice) or not is_private]
@@ -202,18 +202,19 @@ class WriteRights:
 
     def vouches(self, key: NodeId, title: str) -> bool:
         """Whether a snapshot from ``key`` is trusted. A writer's is, since it could write any state anyway."""
-        return self.trust.allows(key, "space", title, "write", _namespace(title))
+        return self.trust.allows(key, "space", title, "write", namespace_of_space(title))
 
     def may_have_written(self, key: NodeId, title: str) -> bool:
         """Whether a cut of ``key`` has to include this space."""
-        return self.vouches(key, title) or self.trust.was_granted(key, "space", title, "write", _namespace(title))
+        namespace = namespace_of_space(title)
+        return self.vouches(key, title) or self.trust.was_granted(key, "space", title, "write", namespace)
 
     def reads(self, key: NodeId, title: str) -> bool:
-        return self.trust.allows(key, "space", title, "read", _namespace(title))
+        return self.trust.allows(key, "space", title, "read", namespace_of_space(title))
 
     def read_denial(self, key: NodeId, title: str) -> AccessDenied | None:
         """Return an error if the space is in a private namespace that ``key`` is not in."""
-        if _namespace(title) not in self.trust.private or self.reads(key, title):
+        if namespace_of_space(title) not in self.trust.private or self.reads(key, title):
             return None
         return space_need(title, "read").denial(key, self.trust.standing(key), self.trust)
 
@@ -227,16 +228,11 @@ class WriteRights:
 
     def _has_role(self, key: NodeId, title: str) -> bool:
         role = self._role(key)
-        return role == "admin" or (role == "writer" and _namespace(title) not in self.trust.private)
+        return role == "admin" or (role == "writer" and namespace_of_space(title) not in self.trust.private)
 
     def _role(self, key: NodeId) -> str | None:
         standing = self.trust.standing(key)
         return None if standing is None else standing.role
-
-
-def _namespace(title: str) -> str | None:
-    namespace, slash, _ = title.partition("/")
-    return namespace if slash else None
 
 
 def _choices(rights: Sequence[Right]) -> Iterator[tuple[Right, ...]]:
@@ -275,6 +271,6 @@ def _is_inside(rights: Sequence[Right]) -> bool:
 
 
 def _covers(rights: Sequence[Right], title: str) -> bool:
-    namespace = _namespace(title)
+    namespace = namespace_of_space(title)
     may_read = all(right.grant.covers("space", title, "read", namespace) for right in rights)
     return may_read and rights[0].grant.covers("space", title, "write", namespace)
