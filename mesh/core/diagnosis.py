@@ -18,6 +18,7 @@ from typing import Any
 from mesh.base.errors import IS_CLONE
 from mesh.base.sizes import show_size
 from mesh.protocol.facts import CLOCK_AHEAD_REMEDY
+from mesh.transport.address import host_of
 from mesh.transport.errors import (
     NO_NODE,
     PROXY_REMEDY,
@@ -206,11 +207,6 @@ def whom(node: str | None, hosts: Sequence[str], name: str | None = None) -> str
     return f"node {name or node[:8]} at {', '.join(hosts)}" if node else ", ".join(hosts)
 
 
-def host_of(address: str) -> str:
-    """Return the host of ``address``. The port of an incoming connection is random, so it is of no use."""
-    return address.rpartition(":")[0] or address
-
-
 @dataclass(slots=True)
 class _FailedContact:
     """All attempts with one node that had the same outcome. They are reported as one finding."""
@@ -262,7 +258,7 @@ def _failed_contacts(explained: Sequence[Row], states: Mapping[str, str], own: S
             continue
         if states.get(row.get("peer") or "") == "alive" and row["reason"] != "key-in-use":
             continue
-        host = host_of(str(row["address"]))
+        host = host_of(str(row["address"]))  # the port of an incoming connection is random
         reason = str(row["reason"])
         if reason == "selfie" and host in map(host_of, own):
             continue

@@ -10,7 +10,7 @@ from mesh import Node
 from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.control.node_requests import Process, diagnosis
-from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, host_of, whom
+from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, whom
 from mesh.core.restore_extension import RestoreExtension
 from mesh.protocol.facts import (
     CLOCK_AHEAD_REMEDY,
@@ -34,6 +34,7 @@ from mesh.protocol.facts import (
     RightDenied,
     StateLost,
 )
+from mesh.transport.address import host_of
 from mesh.transport.identity import NodeId, Origin
 
 ALONE_S = 5.0  # a node that has found no peer by then prints why; on a LAN it takes a fraction of a second
