@@ -43,7 +43,7 @@ from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirec
 from sim.loop.step_timeout import StepTimeout
 from sim.machine import unsimulated
 from sim.machine.generators import LibraryGenerators
-from sim.machine.machine import Process
+from sim.machine.machine import Process, current_machine
 
 REPEATS_MAX = 20  # times that one log message is shown in a world; further repeats are only counted
 TEXTS_MAX = 10_000  # different log messages that are counted; further ones are always shown
@@ -130,7 +130,7 @@ class Ambient:
 
     def hardware_address(self) -> int:
         """Return the 48 bits that ``uuid1`` takes from the calling machine."""
-        return int.from_bytes(self._seed.digest(f"hardware/{_machine_name()}", 6), "big")
+        return int.from_bytes(self._seed.digest(f"hardware/{current_machine()}", 6), "big")
 
     def on_refusal(self, error: NotSimulated) -> None:
         """Fail the run at its end, even if ``gather`` or an ``except`` hides the error."""
@@ -141,13 +141,13 @@ class Ambient:
 
     def on_unsimulated(self, what: str, path: str = "") -> None:
         """Add a warning for the first use of real files, or of a C driver."""
-        machine = _machine_name()
+        machine = current_machine()
         if machine and what not in self.warnings:
             self.warnings[what] = unsimulated.describe(what, machine, path)
 
     def on_shared_write(self, path: str) -> None:
         """Add a warning for the first write to a real file, for at most ``WRITTEN_MAX`` files."""
-        machine = _machine_name()
+        machine = current_machine()
         if machine and path not in self._written and len(self._written) < WRITTEN_MAX:
             subject = f"write {path}" if self._written else unsimulated.FILES  # the first replaces the general warning
             self.warnings[subject] = unsimulated.describe_write(machine, path)
@@ -185,18 +185,12 @@ class Ambient:
         exception = record.exc_info[1] if record.exc_info else None
         if exception is None or record.levelno < logging.ERROR or len(self.logged) >= LOGGED_MAX:
             return
-        name = _machine_name() or "the test"
+        name = current_machine() or "the test"
         self.log_error(name, record.getMessage(), exception)
         owner = OWNER.get()
         # A web framework logs what a handler raises. That may be the effect of a fault, but an assertion never is.
         if isinstance(exception, AssertionError) and isinstance(owner, Process) and owner.is_hosted:
             self._loop.failures.append((owner, "in a handler", exception))
-
-
-def _machine_name() -> str:
-    """The machine whose code runs, or "" for the test."""
-    owner = OWNER.get()
-    return owner.machine.name if isinstance(owner, Process) else ""
 
 
 FRAMES_MAX = 4096  # in the cache of parsed frames
@@ -439,7 +433,7 @@ class _Replacements:
         thread = threading.get_ident()
 
         def run(loop: Any, awaited: Any, **options: Any) -> Any:
-            if threading.get_ident() != thread or (self._running_world() is not None and _machine_name()):
+            if threading.get_ident() != thread or (self._running_world() is not None and current_machine()):
                 return original(loop, awaited, **options)
             if asyncio.iscoroutine(awaited):
                 awaited.close()
@@ -476,7 +470,7 @@ class _Replacements:
 
     def _recording_logs(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def handle(logger: logging.Logger, record: logging.LogRecord) -> None:
-            if machine := _machine_name():
+            if machine := current_machine():
                 record.sim_machine = machine
             if (world := self._running_world()) is not None:
                 world.on_log(record)

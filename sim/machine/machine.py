@@ -326,3 +326,9 @@ class Process:
 
     def __repr__(self) -> str:
         return f"Process({self.name})"
+
+
+def current_machine() -> str:
+    """The name of the machine whose code runs, or "" for the test."""
+    owner = OWNER.get()
+    return owner.machine.name if isinstance(owner, Process) else ""

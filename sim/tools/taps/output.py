@@ -11,7 +11,8 @@ from contextvars import ContextVar
 from typing import Any, Final, TextIO
 
 from sim.base.place import is_of_library, line_of
-from sim.tools.taps.timeline import TEXT_CHARS_MAX, Timeline, TimelineEvent, current_machine, shorten
+from sim.machine.machine import current_machine
+from sim.tools.taps.timeline import TEXT_CHARS_MAX, Timeline, TimelineEvent, shorten
 
 LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR, "critical": logging.CRITICAL}
 COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")

@@ -14,9 +14,8 @@ from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
-from sim.base.occurrence import OWNER
 from sim.loop.loop import SimLoop
-from sim.machine.machine import Process
+from sim.machine.machine import current_machine
 
 EVENTS_MAX: Final = 200_000  # the latest ones
 TEXT_CHARS_MAX: Final = 4000  # enough for a traceback
@@ -29,12 +28,6 @@ def shorten(text: str, limit: int) -> str:
 
 def brief(value: object) -> str:
     return shorten(repr(value), VALUE_CHARS_MAX)
-
-
-def current_machine() -> str:
-    """The name of the machine whose code runs, or "" for the test."""
-    owner = OWNER.get()
-    return owner.machine.name if isinstance(owner, Process) else ""
 
 
 def machine_of(env: Any) -> str:
