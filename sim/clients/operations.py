@@ -6,24 +6,16 @@ Their results are only checked for convergence (``check_values``).
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
 NAMES = "abcdefgh"
 
 
-def _toggle_set(space: Any, rng: Random, element: str) -> None:
+def _toggle(space: Any, rng: Random, element: str, *, key: str, remove_wins: bool) -> None:
     name = rng.choice(NAMES)
-    names = space.set("churn", remove_wins=False)
-    if name in names:
-        names.discard(name)
-    else:
-        names.add(name)
-
-
-def _toggle_remove_wins(space: Any, rng: Random, element: str) -> None:
-    name = rng.choice(NAMES)
-    names = space.set("rw", remove_wins=True)
+    names = space.set(key, remove_wins=remove_wins)
     if name in names:
         names.discard(name)
     else:
@@ -84,5 +76,7 @@ def _delete(space: Any, rng: Random, element: str) -> None:
 
 # The two strings stand for operations that ``Workload`` makes itself, because they have checkers of their own.
 OTHERS: tuple[Callable[[Any, Random, str], None] | str, ...] = (
-    _toggle_set, _toggle_remove_wins, "register", _multi, _flag, _map, _map, "bounded", _list, _list, _text, _delete,
+    partial(_toggle, key="churn", remove_wins=False),
+    partial(_toggle, key="rw", remove_wins=True),
+    "register", _multi, _flag, _map, _map, "bounded", _list, _list, _text, _delete,
 )  # fmt: skip
