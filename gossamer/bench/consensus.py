@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from itertools import count, product
 from pathlib import Path
 from statistics import median
-from typing import Any, Protocol, Self
+from typing import Any
 
 import aiohttp
 import msgspec
@@ -46,33 +46,16 @@ START_S = 60.0
 BARE = "etcd by bare HTTP"
 
 
-class Servers(Protocol):
-    processes: dict[int, subprocess.Popen[bytes]]
-
-    def start(self, number: int) -> None: ...
-    def kill(self, number: int) -> None: ...
-    async def leader(self) -> int: ...
-
-
-class Voters:
+class Voters(etcd_cluster.Servers):
     """Processes of ``gossamer up`` that join ``node``."""
 
     def __init__(self, folder: Path, node: Node) -> None:
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        super().__init__(SIZE)
         self.names = [f"voter{number}" for number in range(SIZE)]
         self._folder = folder
         self._node = node
         (folder / "secret").touch(0o600)
         (folder / "secret").write_text(SECRET)
-
-    def __enter__(self) -> Self:
-        for number in range(SIZE):
-            self.start(number)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for number in list(self.processes):
-            self.kill(number)
 
     def start(self, number: int) -> None:
         name = self.names[number]
@@ -80,11 +63,6 @@ class Voters:
         command += ["--listen", COMMON["listen"], "--join", self._node.addresses[0], "--log-level", "error"]
         command += ["--data", str(self._folder / name), "--secret-file", str(self._folder / "secret")]
         self.processes[number] = subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=ROOT)
-
-    def kill(self, number: int) -> None:
-        process = self.processes.pop(number)
-        process.kill()
-        process.wait()
 
     async def leader(self) -> int:
         """Wait until all voters answer and one leads, and return its number."""
@@ -98,7 +76,7 @@ class Voters:
 
 @dataclass(frozen=True)
 class Cluster:
-    servers: Servers
+    servers: etcd_cluster.Servers
     put: Callable[[str, bytes], Awaitable[object]]
 
     def processor_s(self) -> float:

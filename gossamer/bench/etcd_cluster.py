@@ -8,6 +8,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -32,7 +33,36 @@ def member_command(folder: Path, number: int, url: str, peers: Sequence[str]) ->
     return [*command, "--initial-cluster=" + ",".join(f"m{at}={peer}" for at, peer in enumerate(peers))]
 
 
-class EtcdCluster:
+class Servers(ABC):
+    """Numbered server processes that run until the end of a ``with`` block."""
+
+    def __init__(self, size: int) -> None:
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._size = size
+
+    def __enter__(self) -> Self:
+        for number in range(self._size):
+            self.start(number)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for number in list(self.processes):
+            self.kill(number)
+
+    def kill(self, number: int) -> None:
+        """End a member with ``SIGKILL``."""
+        process = self.processes.pop(number)
+        process.kill()
+        process.wait()
+
+    @abstractmethod
+    def start(self, number: int) -> None: ...
+
+    @abstractmethod
+    async def leader(self) -> int: ...
+
+
+class EtcdCluster(Servers):
     """``size`` members with their data in ``folder``. ``tls``: how to connect, if ``flags`` give them a certificate."""
 
     def __init__(self, folder: Path, size: int, flags: Sequence[str] = (), tls: ssl.SSLContext | None = None) -> None:
@@ -41,21 +71,12 @@ class EtcdCluster:
                 held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2 * size)
             ]
         self.addresses = [f"127.0.0.1:{port}" for port in ports[:size]]
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        super().__init__(size)
         self._peers = [f"http://127.0.0.1:{port}" for port in ports[size:]]
         self._folder = folder
         self._flags = flags
         self._tls = tls
         self._urls = [f"{'https' if tls else 'http'}://{address}" for address in self.addresses]
-
-    def __enter__(self) -> Self:
-        for number in range(len(self.addresses)):
-            self.start(number)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for number in list(self.processes):
-            self.kill(number)
 
     def start(self, number: int) -> None:
         """Start a member, with the data that it had."""
@@ -65,12 +86,6 @@ class EtcdCluster:
             self.processes[number] = subprocess.Popen(
                 command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-
-    def kill(self, number: int) -> None:
-        """End a member with ``SIGKILL``."""
-        process = self.processes.pop(number)
-        process.kill()
-        process.wait()
 
     async def ask(self, path: str, number: int = 0, token: str = "", **body: Any) -> Any:
         """The answer of a member to a request for ``/v3/PATH``."""
