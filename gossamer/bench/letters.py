@@ -10,16 +10,14 @@ import json
 import sys
 import tempfile
 import time
-from pathlib import Path
 from typing import Any
 
 from gossamer.bench.memory import peak_mb
-from gossamer.bench.nodes import SECRET
+from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
 from mesh import Node
 from mesh.transport.identity import NodeId
 
-ROOT = Path(__file__).parents[2]
 MESSAGES = 10_000  # durable messages in a round
 WAITING = 512  # concurrent senders
 FLOOD = 300_000  # messages for the slow reader

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from asyncio.subprocess import PIPE
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,6 +16,19 @@ from mesh import Fact, MemberDown, MemberSuspect, Node
 
 SECRET = "bench-" + "0" * 26
 ROOT = Path(__file__).parents[2]
+
+
+@asynccontextmanager
+async def piped_process(module: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run a module of the benches. The end of the block closes its standard input, and waits for it to exit."""
+    command = (sys.executable, "-m", f"gossamer.bench.{module}", *arguments)
+    process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, cwd=ROOT)
+    try:
+        yield process
+    finally:
+        assert process.stdin is not None
+        process.stdin.close()
+        await process.wait()
 
 
 class Peer:
@@ -34,16 +48,8 @@ class Peer:
 @asynccontextmanager
 async def peer(data: str | None = None, bootstrap: tuple[str, ...] = ()) -> AsyncIterator[Peer]:
     """Run a node in a second process until the block ends. It joins at ``bootstrap``."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "gossamer.bench.nodes", json.dumps({"data": data, "bootstrap": bootstrap}),
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, cwd=ROOT,
-    )  # fmt: skip
-    try:
+    async with piped_process("nodes", json.dumps({"data": data, "bootstrap": bootstrap})) as process:
         yield Peer(process)
-    finally:
-        assert process.stdin is not None
-        process.stdin.close()
-        await process.wait()
 
 
 async def _serve(options: dict[str, Any]) -> None:

@@ -15,11 +15,10 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from gossamer.bench.nodes import SECRET
+from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.rivals import BODY_BYTES, END, Tally, plain, stamped
 from gossamer.bench.table import Line, show
 from mesh import Node
@@ -27,7 +26,6 @@ from mesh.messaging.topics.topic import Topics
 from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
 
-ROOT = Path(__file__).parents[2]
 ROUNDS = 3
 RATE = 1_000  # messages a second
 OFFER_S = 2.0

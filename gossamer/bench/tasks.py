@@ -15,9 +15,10 @@ import shutil
 import sys
 import tempfile
 import time
+from asyncio.subprocess import Process
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, ExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from importlib.util import find_spec
 from itertools import product
@@ -26,7 +27,7 @@ from statistics import median
 from typing import Any
 
 from gossamer.bench.agents import Ray
-from gossamer.bench.nodes import ROOT, SECRET
+from gossamer.bench.nodes import SECRET, piped_process
 from gossamer.bench.table import Line, show
 from gossamer.bench.turns import FIGURES, STEPS, turn
 from mesh import Agent, Node, StateConfig, TaskContext
@@ -76,60 +77,31 @@ async def serve(name: str, address: str, data: str) -> None:
             print(time.process_time(), flush=True)
 
 
-class Other:
-    """Another process with a node."""
-
-    def __init__(self, name: str, address: str, data: str) -> None:
-        self._command = [sys.executable, "-m", "gossamer.bench.tasks", name, address, data]
-
-    async def __aenter__(self) -> Other:
-        pipe = asyncio.subprocess.PIPE
-        self._process = await asyncio.create_subprocess_exec(*self._command, stdin=pipe, stdout=pipe, cwd=ROOT)
-        await self._line()
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.close()
-        await self._process.wait()
-
-    async def _line(self) -> str:
-        assert self._process.stdout is not None
-        return (await self._process.stdout.readline()).decode()
-
-    async def processor_s(self) -> float:
-        """Its CPU time so far."""
-        assert self._process.stdin is not None
-        self._process.stdin.write(b"\n")
-        return float(await self._line())
+@asynccontextmanager
+async def other_node(name: str, address: str, data: str) -> AsyncIterator[Process]:
+    """Run ``serve`` in another process, and wait until it is ready."""
+    async with piped_process("tasks", name, address, data) as process:
+        assert process.stdout is not None
+        await process.stdout.readline()
+        yield process
 
 
-class Engine:
-    """Another engine for durable tasks, in a process of its own."""
+async def cpu_s(other: Process) -> float:
+    """Return the CPU time of another node so far."""
+    assert other.stdin is not None and other.stdout is not None
+    other.stdin.write(b"\n")
+    return float(await other.stdout.readline())
 
-    def __init__(self, name: str, data: str) -> None:
-        self._name = name
-        self._command = [sys.executable, "-m", f"gossamer.bench.{name.lower()}_steps", data]
 
-    async def __aenter__(self) -> Engine:
-        pipe = asyncio.subprocess.PIPE
-        self._process = await asyncio.create_subprocess_exec(*self._command, stdin=pipe, stdout=pipe, cwd=ROOT)
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.close()
-        await self._process.wait()
-
-    async def turn(self, in_flight: int, seconds: float) -> tuple[float, float]:
-        """Run ``turns.turn`` in the engine's process, and return its figures."""
-        assert self._process.stdin is not None and self._process.stdout is not None
-        self._process.stdin.write(f"{in_flight} {seconds}\n".encode())
-        while line := (await self._process.stdout.readline()).decode():
-            if line.startswith(FIGURES):
-                rate, ms = json.loads(line.removeprefix(FIGURES))
-                return rate, ms
-        raise RuntimeError(f"the {self._name} process exited; see its error above")
+async def engine_turn(name: str, process: Process, in_flight: int, seconds: float) -> tuple[float, float]:
+    """Run ``turns.turn`` in the process of another engine for durable tasks, and return its figures."""
+    assert process.stdin is not None and process.stdout is not None
+    process.stdin.write(f"{in_flight} {seconds}\n".encode())
+    while line := (await process.stdout.readline()).decode():
+        if line.startswith(FIGURES):
+            rate, ms = json.loads(line.removeprefix(FIGURES))
+            return rate, ms
+    raise RuntimeError(f"the {name} process exited; see its error above")
 
 
 def absent_engines() -> dict[str, str]:
@@ -152,7 +124,9 @@ async def compare_steps(node: Node, data: str) -> tuple[list[Line], list[str]]:
     seen = defaultdict[tuple[str, int], list[tuple[float, float]]](list)
     async with AsyncExitStack() as stack:
         turns: dict[str, Callable[[int, float], Awaitable[tuple[float, float]]]] = {"we": partial(turn, run)}
-        turns |= {name: (await stack.enter_async_context(Engine(name, data))).turn for name in others}
+        for name in others:
+            process = await stack.enter_async_context(piped_process(f"{name.lower()}_steps", data))
+            turns[name] = partial(engine_turn, name, process)
         for take in turns.values():
             await take(min(CONCURRENCIES), TURN_S)  # to start, and to warm up
         for _, in_flight, name in product(range(ROUNDS), (1, *CONCURRENCIES), turns):
@@ -234,17 +208,16 @@ async def main() -> None:
             await asyncio.to_thread(ray.rate, TASKS)  # its processes start
         async with Node("one", data=f"{data}/one", **COMMON) as node, AsyncExitStack() as others:
             node.add(worker())
-            last = Other("three", node.addresses[0], f"{data}/three")
-            other = await others.enter_async_context(Other("two", node.addresses[0], f"{data}/two"))
-            async with last:
+            other = await others.enter_async_context(other_node("two", node.addresses[0], f"{data}/two"))
+            async with other_node("three", node.addresses[0], f"{data}/three") as last:
                 await node.wait_for_members(3, timeout=20)
                 await submit(node, iter(range(IN_FLIGHT)))
                 for _ in range(ROUNDS):
-                    before = time.process_time() + await other.processor_s() + await last.processor_s()
+                    before = time.process_time() + await cpu_s(other) + await cpu_s(last)
                     began = time.perf_counter()
                     await submit(node, iter(range(TASKS)))
                     rates.append(TASKS / (time.perf_counter() - began))
-                    after = time.process_time() + await other.processor_s() + await last.processor_s()
+                    after = time.process_time() + await cpu_s(other) + await cpu_s(last)
                     costs.append((after - before) / TASKS * 1e3)
                     if ray is not None:
                         theirs.append(await asyncio.to_thread(ray.rate, TASKS))
