@@ -15,7 +15,7 @@ from typing import Any
 
 from gossamer.bench.nodes import SECRET
 from gossamer.bench.rivals import Zenoh, free_zenoh_address, zenoh_session
-from gossamer.bench.table import Line, show
+from gossamer.bench.table import Line, p99, show
 from mesh import Node
 
 NODES = 5
@@ -89,10 +89,6 @@ async def zenoh_s() -> list[float]:
     for session in sessions:
         await asyncio.to_thread(session.close)
     return took
-
-
-def p99(took: list[float]) -> float:
-    return statistics.quantiles(took, n=100)[98]
 
 
 async def main() -> None:

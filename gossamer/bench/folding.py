@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from gossamer.bench.table import Line, show
+from gossamer.bench.table import Line, p99, show
 from mesh import Node
 
 KEYS = 100_000
@@ -62,10 +62,6 @@ async def flushes(node: Node, should_continue: Callable[[], bool]) -> tuple[list
         alone.append(max(0.0, took[-1] - (waited_ms() - waited)))
         await asyncio.sleep(PAUSE_S)
     return took, alone
-
-
-def p99(took: list[float]) -> float:
-    return statistics.quantiles(took, n=100)[98]
 
 
 async def main() -> None:

@@ -1,4 +1,4 @@
-"""How much memory a process has, and has had at most."""
+"""Measures the memory of this process and the size of a data directory."""
 
 from __future__ import annotations
 
@@ -13,6 +13,11 @@ def peak_mb() -> float:
 def resident_mb() -> float:
     """The current memory of this process, on Linux."""
     return _status_mb("VmRSS:")
+
+
+def disk_mb(data: Path) -> float:
+    """Return the size of a data directory."""
+    return sum(path.stat().st_size for path in data.rglob("*") if path.is_file()) / 1e6
 
 
 def _status_mb(field: str) -> float:

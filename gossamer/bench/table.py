@@ -87,3 +87,7 @@ def show(bench: str, lines: Iterable[Line], notes: Iterable[str] = ()) -> None:
 def _text(value: float, unit: str) -> str:
     number = f"{value:,.0f}" if abs(value) >= 100 or value == int(value) else f"{value:.2f}"
     return f"{number}{unit if unit.startswith('/') or unit == 'x' else ' ' + unit}".rstrip()
+
+
+def p99(took: list[float]) -> float:
+    return statistics.quantiles(took, n=100)[98]

@@ -27,6 +27,7 @@ from statistics import median
 from typing import Any
 
 from gossamer.bench.agents import Ray
+from gossamer.bench.memory import disk_mb
 from gossamer.bench.nodes import SECRET, piped_process
 from gossamer.bench.table import Line, show
 from gossamer.bench.turns import FIGURES, STEPS, turn
@@ -190,11 +191,6 @@ def until(end: float) -> Any:
     while time.perf_counter() < end:
         number += 1
         yield number
-
-
-def disk_mb(data: Path) -> float:
-    """Return the size of a data directory."""
-    return sum(path.stat().st_size for path in data.rglob("*") if path.is_file()) / 1e6
 
 
 async def main() -> None:

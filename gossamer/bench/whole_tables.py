@@ -29,6 +29,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from gossamer.bench.memory import disk_mb
 from gossamer.bench.sales import BATCH, METER, Sale, TaggedSale, id_of, random_id, sale, tagged_sale
 from gossamer.bench.table import Line
 
@@ -113,7 +114,7 @@ class Library:
         return METER.seconds() - began
 
     async def disk(self) -> float:
-        return _megabytes_in(Path("data"))
+        return disk_mb(Path("data"))
 
     async def rewrite(self) -> float:
         async with self.opened():
@@ -436,10 +437,6 @@ class Loro(Library):
                 second.import_(self._last_update)
             assert len(second.get_map("sales")) == self.count
         return METER.seconds() - began
-
-
-def _megabytes_in(folder: Path) -> float:
-    return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file()) / 1e6
 
 
 def _csv_lines() -> list[str]:
