@@ -302,10 +302,10 @@ class Quota:
         """The rights that a hand-over can move: all but those of running ``hold()`` blocks."""
         return max(0, self.ledger.counter.rights - self._usage.held)
 
-    def release(self, successor: str) -> None:
-        """Transfer the movable rights to the actor ``successor``, which counts those that are not free as used."""
+    def release(self, heir: str) -> None:
+        """Transfer the movable rights to the actor ``heir``, which counts those that are not free as used."""
         if units := min(self.movable, UNITS_MAX):
-            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), successor)
+            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), heir)
 
     # -- keeping the accounts ----------------------------------------------------------------------------------------
 
