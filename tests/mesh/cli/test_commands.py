@@ -307,8 +307,9 @@ def test_help_is_quick_and_light() -> None:
     # Every command prepares its output for the system's console.
     besides -= {"mesh.transport", "mesh.transport.system", "mesh.transport.system.console", "resource", "select"}
     declarations = {each for each in besides if re.fullmatch(r"mesh\.extensions(\.\w+(\.cli.*)?)?", each)}
-    packages = {"crdt", "mesh", "mesh.base", "mesh.compat", "mesh.control"}
+    packages = {"crdt", "crdt.core", "mesh", "mesh.base", "mesh.compat", "mesh.control"}
     small = {"crdt.compat", "mesh.compat.old_paths", "mesh.compat.second_names", "mesh.control.errors"}
+    small.add("crdt.core.name_table")
     small |= {f"mesh.base.{each}" for each in ("escaping", "extensions", "manifest", "sizes")}
     assert besides - declarations - packages == small
 
