@@ -116,13 +116,13 @@ def test_what_looks_like_a_mark_is_kept_apart() -> None:
         ({"k": [{"x" * 600: 1 << 70}]}, ("k", 0, "x" * 600), "k[0].xxxx"),
         ({"k": [{"\ud800": 1}]}, ("k", 0), "k[0]: "), ({"k": [{"t": "\ud800"}]}, ("k", 0, "t"), "k[0].t: "),
         ({"k": {"body": b"x" * 300_000}}, ("k", "body"), "k.body: value must be at most 262144 bytes, got 300005"),
-        ({"k": {1: 2}}, ("k",), "k: keys"),
+        ({"k": {1: 2}}, ("k",), "k: dict keys"),
         ({1: 2}, (), "key must be a str, got int"), ({"a": {"$bytes": 1}}, None, ""),
     ],
 )  # fmt: skip
 def test_a_wrong_value_is_named_by_its_place(value: Any, path: Any, said: str) -> None:
     if path is None:
-        with pytest.raises(InvalidValue, match=r"^a: \$bytes"):
+        with pytest.raises(InvalidValue, match=r"^a: invalid value for \$bytes"):
             Document.from_json('{"a": {"$bytes": 1}}', actor="a")
         return
     with pytest.raises(InvalidValue) as wrong:

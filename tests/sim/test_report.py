@@ -129,7 +129,7 @@ def test_messages_clients_and_logged_errors_are_told_in_words() -> None:
     assert {("upkeep", "probe"), ("upkeep", "handshake"), ("datagram", "datagram")} <= said
     happened = {kind: data["texts"][text] for _, kind, _, text in zip(*data["events"], strict=True)}
     assert happened["operation"] == "customer-1"
-    assert re.search(r"question 'buy' of n2.*KeyError: 'seat' \(test_report\.py:\d+ in buy\)", happened["error"])
+    assert re.search(r"request 'buy' of n2.*KeyError: 'seat' \(test_report\.py:\d+ in buy\)", happened["error"])
 
 
 def test_a_large_state_is_shortened_and_another_one_looks_other() -> None:

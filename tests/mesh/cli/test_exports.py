@@ -78,7 +78,7 @@ async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: p
             assert capsys.readouterr() == (printed, warning)
         save(node.space().export().replace("3", "true"))
         for words, code, error in (
-            ("import shop.json", 2, "shop.json: sold: $counter takes an integer"),
+            ("import shop.json", 2, "shop.json: sold: $counter must be an integer"),
             ("export --space typo", 1, "no space 'typo'"),
         ):
             assert await gossamer(*words.split()) == code

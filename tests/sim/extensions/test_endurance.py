@@ -110,7 +110,7 @@ def plain_child() -> str:
 
 
 def test_a_plain_function_is_tested() -> None:
-    with pytest.raises(AssertionError, match=r"killed.*start came"):
+    with pytest.raises(AssertionError, match=r"killed.*start ended with"):
         survives(plain, {"has_step": False})
     survived = survives(plain, {"has_step": True}, faults=["kill"])
     assert survived.result == "done" and survived.kills >= 5
