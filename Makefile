@@ -35,7 +35,7 @@ help:
 	echo "make test-previous  the tests that compare with the previous release, which is installed from the git history"
 	echo "make test-services  the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
 	echo "make test-windows   the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
-	echo "make test-vm        systemd, Docker and power cuts on an emulated machine; slow (Debian on x86-64, as root)"
+	echo "make test-vm        systemd, Docker and power failures on an emulated machine; slow (Debian on x86-64, as root)"
 	echo "make coverage       the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
 	echo "make durations      times all tests, and chooses the fast ones anew"
 	echo "make constraints    pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
