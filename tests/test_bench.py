@@ -22,7 +22,7 @@ def test_what_shows_lines_is_on_the_list_and_nothing_else_is() -> None:
         path.stem
         for folder in ("bench", "gossamer/bench")
         for path in (ROOT / folder).glob("*.py")
-        if "from gossamer.bench.table import Line, show" in path.read_text()
+        if re.search(r"from gossamer\.bench\.table import Line, .*\bshow\b", path.read_text())
     }
     assert shows == set(BENCHES)
 
