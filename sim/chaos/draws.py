@@ -93,7 +93,7 @@ CLASSES: dict[str, tuple[int, int, Draw]] = {
     "sigterm": (12 * SECOND, SECOND, _one_node),
 }
 # The largest clock jump of an isolated host. After a year, a scheduler such as APScheduler lists millions of missed
-# runs, which cannot be told from an endless loop.
+# runs, which looks like an endless loop.
 JUMP_S_MAX = 86400.0
 OF_CONNECTIONS = ("reset", "stall")  # these break single connections, and leave the network intact
 FOR_GOOD = ("wipe", "death")  # a lost disk, and a machine that never restarts

@@ -107,7 +107,7 @@ def time_to_live_ignored() -> Iterator[None]:
 
 @mutant("away", 1)
 def expired_in_silence() -> Iterator[None]:
-    """A message whose time is up is gone, and nobody is told."""
+    """An expired message is dropped without a report."""
 
     def forget(self: Any, messages: Any, reason: str) -> None:
         self._journal.append([], [each.key_range for each in messages], saved=lambda: None)

@@ -383,7 +383,9 @@ class Step:
 
     async def _call(self) -> Any:
         """Call the function, here or in a process."""
-        function, arguments, named = self._function, self._arguments, self._named
+        function = self._function
+        arguments = self._arguments
+        named = self._named
         if not self._policy.has_process:
             return await self._within_timeout(self._attempt.call(self._name, function, arguments, named))
         call = partial(function, *arguments, **named)
