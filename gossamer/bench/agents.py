@@ -1,6 +1,6 @@
-"""An agent called by what it can do, beside ``node.request`` to the same node and Ray's calls of an actor.
+"""Measures calls by capability, beside ``node.request`` to the same node and Ray's actor calls.
 
-Calls and requests use the same two processes and the same link. All go in short turns, since the machine may have other
+Calls and requests use the same two processes and the same link. Short runs alternate, since the machine may have other
 work. The body has 100 bytes, and the function returns it. ``python -m gossamer.bench agents [--json]``.
 """
 

@@ -70,7 +70,7 @@ async def main() -> None:
         Line("a newcomer is seen, p50", mine, "ms", beside={"zenoh": statistics.median(theirs)} if theirs else {}),
         Line("a newcomer is seen, worst", [max(mine)], "ms", beside={"zenoh": max(theirs)} if theirs else {}),
     ]
-    show("discovery", lines, [f"{ROUNDS} rounds in turns; ours with mutual proof and TLS, Zenoh's with neither"])
+    show("discovery", lines, [f"{ROUNDS} rounds in turns; only gossamer uses mutual authentication and TLS"])
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""A node with default settings inside a program: how long it holds the event loop with a space of 300,000 keys.
+"""A node with default settings inside a program: how long it blocks the event loop with a space of 300,000 keys.
 
     python -m gossamer.bench.embedded [KIND …]
 
-Each case is a new process. Small writes continue, and all keys are watched. A step counts as far as this process
-computed meanwhile, in any thread, since a thread that holds the interpreter stops the loop too.
+Each case is a new process. Small writes continue, and all keys are watched. A loop iteration is measured by the
+CPU time of all threads, since a thread that holds the GIL blocks the loop too.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""How long ``flush`` takes while a space of 20 MB is folded: 100,000 registers of 200 bytes, all of them written anew.
+"""How long ``flush`` takes while a space of 20 MB is compacted: 100,000 registers of 200 bytes, all overwritten.
 
-The reference is the same node a moment later, with nothing to fold. Small writes continue in both spaces. One figure
+The reference is the same node a moment later, with nothing to compact. Small writes continue in both spaces. One figure
 leaves out the time that the node's threads waited for a core (Linux), since other programs cause that.
 """
 

@@ -5,8 +5,8 @@ continue, and all keys are watched.
 
     python -m gossamer.bench.large [SHAPE …]
 
-The other member must never suspect the node. A step counts as far as this process computed meanwhile, in any thread,
-since the rest is waiting for a core. Each run of a node is a new process, with default settings.
+The other member must never suspect the node. A loop iteration is measured by the CPU time of all threads,
+which excludes waiting for a core. Each run of a node is a new process, with default settings.
 """
 
 from __future__ import annotations

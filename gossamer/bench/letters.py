@@ -1,4 +1,4 @@
-"""Durable messages as fast as they are acknowledged, and a flood to a reader a hundred times too slow.
+"""Measures the throughput of durable messages, and memory use when a subscriber is a hundred times too slow.
 
 Two processes over loopback, both with a disk. ``gossamer bench letters [--json]``; compare within one run only.
 """

@@ -1,4 +1,4 @@
-"""How long a node makes its program wait: steps of the event loop, and flushes."""
+"""Measures event loop stalls and flush latency."""
 
 from __future__ import annotations
 

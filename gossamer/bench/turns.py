@@ -1,4 +1,4 @@
-"""One turn of tasks with three steps, measured in the same way for us and for other engines."""
+"""Times one round of three-step tasks, in the same way for gossamer and for other workflow engines."""
 
 from __future__ import annotations
 
