@@ -1,4 +1,4 @@
-"""``Agent`` for programs. ``agent_types.pyi`` adds the type of ``agent.node``, which its own module cannot name."""
+"""Exports ``Agent``. The stub ``agent_types.pyi`` adds the type of ``agent.node``, which avoids an import cycle."""
 
 from mesh.extensions.agents.agent import Agent
 

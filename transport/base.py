@@ -45,7 +45,7 @@ class Timer(Protocol):
 
 
 class Conduit(Protocol):
-    """An ordered stream of messages to an unauthenticated peer: a WebSocket, a pair in memory, or a simulated one.
+    """A raw connection: ordered messages to an unauthenticated peer, over a WebSocket, in memory, or simulated.
 
     Delivery is not guaranteed. The conduit may close at any moment, and messages in flight are then lost without
     notice. The owner must set the callbacks before it returns to the event loop.
@@ -127,7 +127,7 @@ class DialFault(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """The result of a dial that opened no conduit. Retrying is safe."""
+    """The result of a dial that opened no connection. Retrying is safe."""
 
     address: str
     fault: DialFault
@@ -136,7 +136,7 @@ class DialFailed:
 
 
 class Listener(Protocol):
-    """A port that accepts conduits. ``addresses`` is computed on each use, because network interfaces change."""
+    """A port that accepts connections. ``addresses`` is computed on each use, because network interfaces change."""
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -146,10 +146,10 @@ class Listener(Protocol):
 
 
 class Transport(Protocol):
-    """Opens and accepts conduits. Addresses are ``HOST:PORT``, IPv6 in brackets."""
+    """Opens and accepts raw connections. Addresses are ``HOST:PORT``, IPv6 in brackets."""
 
     async def listen(self, address: str, on_conduit: Callable[[Conduit], None]) -> Listener:
-        """Accept conduits at ``address`` (port 0: any). Raises ``OSError`` when the port is taken."""
+        """Accept connections at ``address`` (port 0: any). Raises ``OSError`` when the port is taken."""
 
     def dial(self, address: str, on_done: Callable[[Conduit | DialFailed], None], timeout_ns: int) -> Timer:
         """Connect to ``address``. ``on_done`` gets the outcome exactly once, unless the dial is cancelled first."""

@@ -8,7 +8,7 @@ protocol, since nodes must agree on what is valid.
 The encoder is that of ``crdt.core.value``. The validation differs: a document rejects tuples, and has no limit on the
 number of containers.
 
-A value with NaN or with other keys has no canonical form. Where bytes are never compared, it has the *extended* form:
+A value with NaN or with other keys has no canonical form. Where bytes are never compared, it has the extended form:
 the same bounds, any scalars or tuples as keys, and keys in their own order.
 """
 

@@ -9,7 +9,7 @@ All integers are big-endian. ``first`` is the sequence number of the first opera
 the number of operations. The hash chain (``previous``) gives a log a single history: two different frames with the same
 sequence number prove that their node has equivocated.
 
-The signature covers the hash of the body, and not the body itself. So a *stub*, which has that hash in place of the
+The signature covers the hash of the body, and not the body itself. So a stub, which has that hash in place of the
 body, can still be verified.
 
 The id of a mesh changes with its secret. Frames and stubs from before such a change are prefixed with a zero byte and
@@ -120,7 +120,7 @@ class SignedFrame:
         return self._stub
 
     def is_authentic(self, mesh: Mesh, suite: Suite) -> bool:
-        """Whether it belongs to ``mesh``, and its origin has signed it. A prefixed frame is checked by its prefix's id.
+        """Whether the frame's origin has signed it for ``mesh``. A prefixed frame is checked by its prefix's id.
 
         This takes about 40 us, and may be called on any thread.
         """
@@ -136,7 +136,7 @@ class SignedFrame:
 
     @property
     def is_vouched(self) -> bool:
-        """Whether it must be accepted on a member's word, because the mesh id under which it was signed is unknown."""
+        """Whether the frame must be accepted on a member's word, because the mesh id of its signature is unknown."""
         return self.former == NO_LONGER_KNOWN and not self.origin.log.startswith(LOG_BEGINS)
 
     def __repr__(self) -> str:

@@ -1,7 +1,7 @@
 """Node keys, node ids and signatures (Ed25519).
 
 A node's id is its public key, so a signature can be checked without any directory of keys. A node appends its writes to
-a log. The pair (key, log id) is the log's *origin*, and the text form of the origin is the *actor* in the CRDTs.
+a log. The pair (key, log id) is the log's origin, and the text form of the origin is the actor in the CRDTs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Priorities and flow control of one link.
+"""Multiplexes one link into prioritized queues (lanes), each with credit-based flow control.
 
     message   entries, one after another, to the end of the conduit message
     frame     lane byte (0-3), length as varint, the frame

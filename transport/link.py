@@ -1,12 +1,11 @@
-"""A link to another node, after the handshake: frames in both directions, by priority. It works by callbacks, without
-tasks.
+"""An authenticated connection to another node, which carries frames by priority. It uses callbacks, and no tasks.
 
 The first frame after a pause is sent at once, without a turn of the loop. Frames that follow within ``QUIET_NS``, or
 longer if sending is slow, are coalesced and sent once a turn, for as long as each turn brings more. Frames stay in
-their lanes while the conduit has a backlog, so that an urgent frame can still overtake them.
+their lanes while the raw connection (conduit) has a backlog, so that an urgent frame can still overtake them.
 
 On a slow network, the probes of a sender wait behind its data, in buffers that it cannot see. So an end that receives
-much and has nothing to send sends *receipts*, by which the sender knows that it is alive.
+much and has nothing to send sends receipts, by which the sender knows that it is alive.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class Traffic:
 
 
 class EstablishedLink:
-    """``transport.base.Link`` over a conduit. Made by an ``Opening`` only."""
+    """Implements ``transport.base.Link`` over a raw connection. Only an ``Opening`` creates one."""
 
     __slots__ = (
         "_closing",

@@ -4,7 +4,7 @@ A ``MemoryNetwork`` knows hosts by name, and each node gets a ``MemoryTransport(
 order, in a later turn of the loop and after ``delay_ns()``. About ``wire_bytes`` pass in each turn and direction.
 
 ``partition`` separates two hosts silently, like a pulled cable. Their messages wait, and arrive after ``heal`` unless
-one end has given up. ``reset`` closes their conduits.
+one end has given up. ``reset`` closes their connections.
 """
 
 from __future__ import annotations

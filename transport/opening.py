@@ -1,7 +1,7 @@
 """Runs the handshake on a new connection, which then becomes a link.
 
-``handshake`` only turns messages into messages. This module adds the conduit, the timeout and the owner's decision. It
-works by callbacks, without tasks.
+``handshake`` only turns messages into messages. This module adds the raw connection (``Conduit``), the timeout and the
+owner's decision. It works by callbacks, without tasks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Pairing: a member hands the secret, or an invitation, to the new node that knows its short code. Pure code.
+"""The pairing protocol (no I/O): a member gives the secret, or an invitation, to a node that knows its short code.
 
     joiner   KNOCK     in place of the Hello of ``handshake``
     member   Offer     its key, the name of the mesh, the name in the invitation, the code's tries and age

@@ -17,7 +17,6 @@ class Spool:
         self._parts: list[Bytes] = []
 
     def write(self, parts: Iterable[Bytes]) -> None:
-        """Append ``parts``."""
         self._parts += parts
 
     def finish(self, parts: Iterable[Bytes] = ()) -> Bytes:

@@ -1,4 +1,4 @@
-"""Marks the timers of upkeep: probes, heartbeats and polls, which change nothing while a mesh is idle.
+"""Marks periodic timers as upkeep: probes, heartbeats and polls, which change nothing while a mesh is idle.
 
 A mark has no effect on a real machine. The simulator skips idle time by postponing marked timers (``sim/idle.py``), and
 stops for each timer without a mark. So a missing mark only makes a simulation slow, while a wrong one makes work late.

@@ -1,4 +1,4 @@
-"""The errors of adapters. None of them contains a password."""
+"""The errors of adapters, which connect a node to brokers, registries and databases. No error contains a password."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Tracks the ``with`` blocks of locks that the running code is inside.
 
-An asyncio task inherits those of the code that starts it, and a blocking call those of its thread.
+An asyncio task inherits the open blocks of the code that starts it, and a blocking call those of its thread.
 
 A lock uses this to find which lease a caller releases. A node that stops waits for the open blocks, except those around
 the caller of the stop, which cannot end before it.

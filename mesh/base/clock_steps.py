@@ -1,8 +1,8 @@
-"""Remembers how a wall clock was set, so that a duration that began before keeps its length.
+"""Records the jumps of the wall clock, so that setting the clock does not shorten or lengthen a stored timeout.
 
-Deadlines are stored as wall times, since they must survive a restart. A *step* is a change of the wall clock's offset
-from the uptime, which counts a suspend too. The readings between two steps are an *era*. A duration that began in a
-former era is shifted by the steps since then.
+Deadlines are stored as wall times, since they must survive a restart. A step is a change of the wall clock's offset
+from the uptime, which counts a suspend too. The readings between two steps are a period. A duration that began in an
+earlier period is shifted by the steps since then.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Era(Struct, array_like=True):
 
 
 class ClockHistory(Struct, array_like=True):
-    """What the next run of a node needs to know.
+    """The clock's history as it is stored on disk, for use after a restart.
 
     A machine may show the same wrong times after each boot, and a long duration would then begin anew each time. So
     ``pins`` has the shifts that were already found, by the names of their durations.
@@ -41,7 +41,7 @@ class ClockHistory(Struct, array_like=True):
 
 
 class ClockSteps:
-    """The eras of one clock. ``is_changed`` is set when its ``history`` should be stored again."""
+    """Detects and records the steps of one clock. ``is_changed`` is set when ``history`` should be stored again."""
 
     def __init__(self, wall_ms: int, uptime_ms: int, earlier_runs: ClockHistory) -> None:
         self._earlier_runs = earlier_runs
@@ -87,7 +87,7 @@ class ClockSteps:
         """Return by how much the clock was set forward since it showed ``began_ms``. It is negative if it was set back.
 
         A ``began_ms`` of 0 stands for an unknown start, which is not shifted. Pass a ``name`` if the caller never
-        corrects its stored times. A forward shift is then *pinned*: later runs get the same one.
+        corrects its stored times. A forward shift is then pinned: it stays the same after a restart.
         """
         if not began_ms or not (self._former or self._earlier_runs.eras):
             return 0
@@ -108,7 +108,7 @@ class ClockSteps:
         return shift_ms
 
     def history(self) -> ClockHistory:
-        """Return what to give to the next run."""
+        """Return the history to store for the next start."""
         eras = [*self._earlier_runs.eras, *self._former]
         pins = [*self._earlier_runs.pins.items(), *self._pins.items()]
         return ClockHistory(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]), self.was_wrong)

@@ -1,7 +1,7 @@
 """Guards and records the operations that destroy data or override a safeguard.
 
 An operation describes itself as a ``Danger``, and calls ``Dangers.begin`` after its checks and before its first effect.
-It does so inside the node, where calls from programs, clients, commands and the page meet. A command shows the same
+It does so inside the node, where calls from programs, clients, commands and the web page meet. A command shows the same
 description first: see ``DangerousRequest``.
 """
 
@@ -30,7 +30,7 @@ class Danger(Struct, frozen=True):
 
 
 class Dangers:
-    """The checks for one run of a node. Extensions open later, and then add their parts."""
+    """Checks and audits the dangerous operations of a running node. Extensions add their parts when they open."""
 
     def __init__(self) -> None:
         self.own_spaces = set(own_names.SPACES)  # extensions add theirs
@@ -61,7 +61,7 @@ def broken_lock(name: str, holder: str, token: int) -> Danger:
 
 
 class Removal(Struct, frozen=True):
-    """What depends on the members with these ``ids``, if they never return.
+    """Works out what the mesh loses if the members with these ``ids`` never return.
 
     ``spaces``: the partial ones, as in ``gossamer status``. ``groups``: the voters, as in ``gossamer voters list``.
     """

@@ -1,4 +1,4 @@
-"""The text of an exception that a program has raised. None of these functions raises."""
+"""Formats an exception of the program for logs and error replies. None of these functions raises."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ MEMBER_CHARS_MAX = 500  # length of each error in a group
 
 
 def summary(error: BaseException) -> str:
-    """Its class and its message, as in "ValueError: card declined". A group is followed by the errors in it."""
+    """The class and message, as in "ValueError: card declined". A group is followed by the errors in it."""
     text = _headline(error)
     if isinstance(error, BaseExceptionGroup):
         text += ": " + "; ".join(dict.fromkeys(_headline(inner)[:MEMBER_CHARS_MAX] for inner in leaves(error)))

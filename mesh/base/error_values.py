@@ -1,4 +1,4 @@
-"""Errors as values, so that a client raises what its member has raised: the same class, text and fields."""
+"""Serializes exceptions, so that a client raises what its member has raised: the same class, text and fields."""
 
 from __future__ import annotations
 

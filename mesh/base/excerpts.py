@@ -1,4 +1,4 @@
-"""Shortens a value of any size to what a page can show. Pure."""
+"""Truncates a value of any size to a preview for the web page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The name of a member's machine. Members with the same one are taken to fail together."""
+"""Derives and validates machine names. A machine is a failure domain: its members are assumed to fail together."""
 
 from __future__ import annotations
 

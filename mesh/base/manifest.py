@@ -1,6 +1,6 @@
 """What an extension declares to the core. Its ``__init__.py`` sets ``MANIFEST``, and imports nothing else.
 
-A manifest is plain data, since every command and every node reads all of them. It refers to code by a *target*:
+A manifest is plain data, since every command and every node reads all of them. It refers to code by a target:
 "module:name", where the module is relative to the extension's folder.
 """
 

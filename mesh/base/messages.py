@@ -1,4 +1,4 @@
-"""All messages on a link between two nodes, with their fields and limits.
+"""The wire protocol: all messages on a link between two nodes, with their fields and limits.
 
 Each is a MessagePack array with a tag in front, and is decoded into a type with bounds (``mesh.base.wire``). A link
 also carries signed frames (``transport.frame``), which have a different first byte.
@@ -98,7 +98,7 @@ class Records(LinkMessage, frozen=True, tag=2):
 class Probe(LinkMessage, frozen=True, tag=3):
     """Checks that the receiver is alive. It answers at once with a ``ProbeAck`` of the same number.
 
-    ``is_spare``: the sender is watched over another link, so this one needs fewer probes. ``interval_min_ms``: the
+    ``is_spare``: the sender is monitored over another link, so this one needs fewer probes. ``interval_min_ms``: the
     least time that the sender wants between probes while nothing is wrong.
     """
 
@@ -160,7 +160,7 @@ class Disconnect(LinkMessage, frozen=True, tag=12):
 
 
 class Neighbour(LinkMessage, frozen=True, tag=13):
-    """Asks to make this link on demand a part of the overlay. With ``answer``, it confirms that."""
+    """Asks to make this on-demand link a part of the overlay. With ``answer``, it accepts such a request."""
 
     answer: bool
 
@@ -548,8 +548,8 @@ class Post(ApplicationMessage, frozen=True, tag=49):
 
     ``run`` counts the sender's attempts. After refusing one message, the receiver ignores the rest of that attempt.
 
-    ``life`` is a random id that the sender draws at each start. Numbers begin anew then, and those of a restarted
-    sender are not taken for repeats.
+    ``life`` is a random session id that the sender draws at each start. Numbers begin anew then, and those of a
+    restarted sender are not taken for repeats.
     """
 
     life: Annotated[bytes, Meta(min_length=8, max_length=8)]

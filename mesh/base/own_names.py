@@ -1,7 +1,7 @@
-"""The spaces and requests of the mesh itself, which ``node.spaces()`` and ``node.instrument`` leave out.
+"""Lists the internal spaces and requests, which ``node.spaces()`` and ``node.instrument`` hide.
 
 Their prefix does not identify them, since a program may use it too. A node learns a name when an extension uses it
-through its context. These are the names that it can meet before that.
+through its context. These are the names that a peer can send before that.
 """
 
 from mesh.base.extensions import MANIFESTS

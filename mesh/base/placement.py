@@ -1,8 +1,8 @@
-"""Which members get data: the one policy for tasks, blobs, partial spaces, quotas and the archive.
+"""Replica placement: chooses the members (keepers) that store tasks, blobs, partial spaces, quotas and the archive.
 
 Nodes that know the same members get the same keepers, by rendezvous hashing. When a member joins or leaves, only the
-data that it keeps changes its place. Callers pass only the members that have the right to their data.
-Tasks, blobs and partial spaces go to different machines first.
+data that it keeps moves. Callers pass only the members that have the right to their data. Tasks, blobs and partial
+spaces go to different machines first.
 
 Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
 """
@@ -18,7 +18,7 @@ from mesh.transport.identity import NodeId
 
 
 class PlacementMember(Protocol):
-    """What the policy reads of a ``Peer``."""
+    """The attributes of a ``Peer`` on which placement depends."""
 
     @property
     def id(self) -> NodeId: ...

@@ -86,7 +86,6 @@ class Readers(Generic[R]):
         self._readers[:] = [reference for reference in self._readers if reference() is not reader]
 
     def end(self) -> None:
-        """End all readers."""
         for reader in self:
             reader.end()
 

@@ -1,4 +1,4 @@
-"""How a setting is named in the environment, and in the advice of an error."""
+"""Formats the name of a setting as an environment variable, and for the remedy in an error message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The process of a simulated machine, for code that would otherwise use the real one."""
+"""The hook through which a node that a simulated program creates gets the simulator's clock, network and disk."""
 
 from __future__ import annotations
 

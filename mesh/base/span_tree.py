@@ -1,4 +1,4 @@
-"""Spans as members report them, and how they become one tree."""
+"""Assembles the tracing spans that several members report into the tree of one trace."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class SpanRecord(msgspec.Struct, frozen=True):
-    """``kind``: as in OpenTelemetry, in lower case. ``node``: a name. Times are since 1970, by that node's clock.
+    """One span. ``kind`` is OpenTelemetry's, in lower case. Times are Unix times, by the clock of ``node``.
 
     A span that has not ended has the attribute ``OPEN``, and the present as its end.
     """
@@ -38,7 +38,7 @@ class SpanRecord(msgspec.Struct, frozen=True):
 class Report(msgspec.Struct, frozen=True):
     """The answer of one member: spans with the ids of their traces.
 
-    ``is_cut``: it has more than fit. ``since_ns``: it has dropped spans that ended earlier; 0 if it has dropped none.
+    ``is_cut``: the list is truncated. ``since_ns``: the member has dropped the spans that ended earlier, or else 0.
     """
 
     spans: list[tuple[str, SpanRecord]]

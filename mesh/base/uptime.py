@@ -9,7 +9,7 @@ from mesh.transport.base import MILLISECOND, Env
 
 
 def uptime_ms(env: Env) -> int:
-    """Return that time. Only on a real machine does it differ from ``env.mono``."""
+    """Return the uptime, including suspends. Only on a real machine does it differ from ``env.mono``."""
     if isinstance(env, _system_env()):
         return round(system.uptime_s() * 1000)
     return env.mono() // MILLISECOND
@@ -17,7 +17,7 @@ def uptime_ms(env: Env) -> int:
 
 @cache
 def _system_env() -> type[Env]:
-    """Import it at first use, and only once: each import takes longer than reading the clock."""
+    """Import the module at first use, and only once: each import takes longer than reading the clock."""
     from mesh.transport.system_env import SystemEnv
 
     return SystemEnv

@@ -1,7 +1,7 @@
 """Waits for an event or a condition, and retries.
 
 Each wait returns False when its timeout passes, and has no limit if that is None. Inside ``with Upkeep():`` its timers
-are marked as upkeep.
+are marked as periodic work, which the simulator may skip.
 """
 
 import asyncio

@@ -35,7 +35,6 @@ _HOPS_AT = 4  # the index of ``Relayed.hops``, after tag, to, sender and number
 
 
 def encode(message: LinkMessage) -> bytes:
-    """The bytes of one link message."""
     return _encoder.encode(message)
 
 

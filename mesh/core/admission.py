@@ -1,12 +1,10 @@
-"""Acts on the statements of a mesh by invitation: stores and spreads them, ends links, and renews certificates.
+"""Enforces membership in an invitation-only mesh: stores and gossips its signed statements, and renews certificates.
 
-A new neighbour with other statements is sent all of them, and news floods on links. Both use the control lane, ahead of
-the records of members. So a node knows the invitation of a member before it hears that the member is alive.
+A new neighbour whose statements differ is sent all of them, and new statements are flooded. Both use the control lane,
+ahead of the records of members. So a node knows the invitation of a member before it hears that the member is alive.
 
-``mesh/trust/statements.py`` defines the signed *statements*. The *charter* creates the mesh. A *ticket* is the key of
-an invitation, and identifies it. A *standing* is the name and role of an invited key. An *issuer* is a node with the
-role admin, which signs the *certificates* that allow other keys to have links for a limited time. *Replicas* are nodes
-that share one invitation. A mesh is *mixed* while its former secret still admits nodes without an invitation.
+Statements are invitations, grants, revocations and the like. ``mesh/trust/__init__.py`` defines the other terms. A peer
+that is revoked, or whose certificate has expired, loses its link.
 """
 
 from __future__ import annotations

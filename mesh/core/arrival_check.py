@@ -1,7 +1,7 @@
 """Finds out whether the frames that a stopping node has queued have arrived at its peers.
 
-An empty lane shows nothing, since frames may still be in the buffers of the kernel or of a proxy. But a link keeps its
-order, so the answer to a probe confirms all that was sent before the probe.
+An empty send queue (lane) proves nothing, since frames may still be in the buffers of the kernel or of a proxy. But a
+link keeps its order, so the answer to a probe confirms all that was sent before the probe.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def probe(link: EstablishedLink, number: int) -> None:
 
 
 class ArrivalCheck:
-    """Each lane of each link has a target: the bytes that it had sent when it was first found empty.
+    """Probes each link until the peer has confirmed the bytes that each lane had sent when it was first empty.
 
     Later frames do not count. A node relays for others until its end, so they would keep the check from ending.
     """

@@ -1,4 +1,4 @@
-"""Keeps a thread's assignment of records from undoing the ``edit`` for which it has waited.
+"""Prevents a lost update when one thread assigns a table's record while another has an ``edit`` of it open.
 
 Readers do not wait for an edit, so the thread may have read the record before the edit was written. Its assignment is
 therefore applied like ``save``, based on the record at the time of the call.

@@ -1,6 +1,6 @@
 """Makes the ``with`` blocks of a blocking program atomic, although each call in them goes to the loop separately.
 
-A transaction *reserves* the event loop: until the block ends, the loop runs only the calls of that thread.
+A transaction reserves the event loop: until the block ends, the loop runs only the calls of that thread.
 
 An ``edit`` of a table reads a record, and writes it at the end of the block. It holds the loop only for ``HOLD_S``, so
 a block that only computes is atomic. One that stays open, as for a dialog, lets the node and readers continue. Other
@@ -64,7 +64,7 @@ class OpenEdit:
         self._holds_until = 0.0  # by the clock of the loop
 
     def run(self, function: Callable[[], Any]) -> Any:
-        """From its thread: call ``function`` on the loop. Raises ``Closed``."""
+        """In the editing thread: call ``function`` on the loop. Raises ``Closed``."""
         result = self.submit(function)
         if (self._thread.has_ended or self._thread.is_left_behind) and result.cancel():
             raise Closed("this call", "the node stopped")
@@ -86,14 +86,14 @@ class OpenEdit:
         self._blocks.add(block)
 
     def release(self) -> None:
-        """From its thread: let other threads write again, although the blocks are still open.
+        """In the editing thread: let other threads write again, although the blocks are still open.
 
         This precedes a call that waits, which would deadlock if it waited for one of their writes.
         """
         self.run(partial(self._remove, *self._blocks))
 
     def leave(self, block: object) -> None:
-        """From its thread: a block has ended, or has failed to begin."""
+        """In the editing thread: a block has ended, or has failed to begin."""
         try:
             self.run(partial(self._remove, block))
         except Closed:

@@ -245,7 +245,7 @@ class Blocking:
 
 
 def _is_awaitable_object(result: Any) -> bool:
-    """Whether it can be awaited but is also useful without that, like the handle of a task."""
+    """Whether the object can be awaited but is also useful without that, like the handle of a task."""
     return isinstance(result, Awaitable) and is_loop_bound(result.__class__)
 
 

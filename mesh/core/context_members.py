@@ -1,9 +1,9 @@
-"""``context.members``: which members exist, and which of them may hold data.
+"""``context.members``: the view of the membership for extensions, including offline members that may hold data.
 
 The member table has only those that this node has heard of since it started. After a power cut that is too few to
 conclude that some data does not exist, so the methods here also use the members that the node remembers on its disk.
 
-A *keeper* stores tasks, blobs or partial spaces for the mesh. A member *counts* for ``space.confirm`` until it leaves,
+A keeper stores tasks, blobs or partial spaces for the mesh. A member counts for ``space.confirm`` until it leaves,
 is retired, or has been down for longer than its lease (``mesh/state/members/quorum.py``). The ``voters`` here are the
 members that count, and have nothing to do with the voters of Raft.
 """

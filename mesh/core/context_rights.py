@@ -1,4 +1,4 @@
-"""``context.rights``: what a member or a caller may do.
+"""``context.rights``: the authorization checks that extensions make for members and callers.
 
 A mesh without invitations has no rights to check. The methods here allow everything in that case, so that an extension
 needs no branch for it.

@@ -103,7 +103,7 @@ class ControlExchange(ControlRequest, frozen=True):
 
 
 def member(text: str) -> NodeId | str:
-    """The id or the name of a member, as a person gave it."""
+    """Parse the id or the name of a member, as the user typed it."""
     with suppress(ValueError):
         return NodeId.parse(text)
     return text

@@ -1,4 +1,4 @@
-"""Turns the reports of a node into findings with remedies, for ``gossamer doctor`` and for the texts of errors.
+"""Turns a node's status reports into findings with remedies, for ``gossamer doctor`` and for error messages.
 
 It covers unreached members, the disk, clocks, certificates, clean-up, adapters and voters. It does no I/O, so each
 cause can be tested without a network.

@@ -1,4 +1,4 @@
-"""Copies a data directory as it was at one moment, whether or not its node runs. All functions block."""
+"""Takes a point-in-time copy of a data directory for a backup, whether or not its node runs. All functions block."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ log = escaping_logger("gossamer.backup")
 
 
 def is_data_directory(path: Path) -> bool:
-    """Whether a node has used it."""
+    """Whether a node has used this directory."""
     return os.path.isfile(path / STATE)  # noqa: PTH113 - also False for another user's folder, such as lost+found
 
 

@@ -1,4 +1,4 @@
-"""Puts restored files into a data directory, so that a node starts on all of them or not at all."""
+"""Restores a backup into a data directory atomically, so that a node starts on all of its files or not at all."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OF_NEW_VOLUMES = ("lost+found", "System Volume Information", "$RECYCLE.BIN")
 
 
 def require_empty(directory: Path, *own: str) -> None:
-    """Raises ``BackupError`` if it has other files than ``own``."""
+    """Raises ``BackupError`` if the directory has other files than ``own``."""
     if directory.exists() and any(path.name not in (*OF_NEW_VOLUMES, *own) for path in directory.iterdir()):
         raise BackupError(
             f"{directory} is not empty, and a restore overwrites nothing. Choose a new directory, or move this one away"

@@ -1,4 +1,4 @@
-"""``space.ready(disks=N)``: asks members with a disk what they have of a space, and waits until that has arrived.
+"""The read quorum of ``space.ready(disks=N)``: waits until this node has all that N machines store of a space.
 
 What the neighbours announce is not enough. They may have no disk, and be fetching the space themselves.
 """

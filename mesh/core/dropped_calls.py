@@ -1,6 +1,6 @@
-"""Fails a plain function that has dropped a coroutine of ``agent.node``, since such a call does nothing.
+"""Raises an error if a synchronous function calls an async method of ``agent.node`` that is then never awaited.
 
-A *plain* function is one without ``async``. Most run in a thread in which ``agent.node`` is the blocking form, and
+A plain function is one without ``async``. Most run in a thread in which ``agent.node`` is the blocking form, and
 returns no coroutines. The others, such as those that run on the loop, get the node through a proxy, which records
 each coroutine that the node or one of its objects returns.
 

@@ -1,9 +1,9 @@
-"""Reads from a node's disk and its invitation which mesh it belongs to.
+"""Determines at startup which invitation-only mesh a node belongs to, from its disk and its invitation.
 
 Every signature covers the id of the mesh. A mesh that began with invitations has the id of its charter. One that
 began with a secret keeps the id that it had, so that its nodes can change one by one.
 
-The *charter* is the signed statement that creates a mesh by invitation. A *ticket* is the key of an invitation. It
+The charter is the signed statement that creates a mesh by invitation. A ticket is the key of an invitation. It
 signs the statement by which a node accepts that invitation, and each statement begins with the key of its signer.
 """
 

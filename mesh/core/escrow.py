@@ -1,7 +1,7 @@
-"""A node without a disk gives its rights in bounded counters to another member when it stops.
+"""Transfers a diskless node's shares of bounded counters (escrow) to another member when the node stops.
 
-A bounded counter stays at or above zero because each writer may subtract only its own share, its *rights*. They belong
-to an *actor*, the name of a writer's log. The log of a node without a disk ends with its process, so no node could
+A bounded counter stays at or above zero because each writer may subtract only its own share, its rights. They belong
+to an actor, the name of a writer's log. The log of a node without a disk ends with its process, so no node could
 spend its rights afterwards. A successor is a present member that may write to the space, and so can take them.
 """
 

@@ -59,7 +59,7 @@ Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
 
 @dataclass(frozen=True, slots=True)
 class Reports:
-    """What extensions add to the reports of a node: fields of the requests "status" and "invite", and rows of
+    """The additions of extensions to a node's reports: fields of the requests "status" and "invite", and rows of
     ``node.explain()``."""
 
     status: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
@@ -253,7 +253,7 @@ class Context:
 
     @property
     def spans(self) -> Spans:
-        """What records the spans of this node: ``with context.spans.span("verb", name):``."""
+        """The recorder of this node's spans: ``with context.spans.span("verb", name):``."""
         spans = self.node._registry.hooks.spans
         assert spans is not None
         return spans

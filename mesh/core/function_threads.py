@@ -160,7 +160,7 @@ def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> A
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """Whether it is an ``async def``, or an object whose ``__call__`` is one."""
+    """Whether the function is an ``async def``, or an object whose ``__call__`` is one."""
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 

@@ -1,4 +1,4 @@
-"""The loop in which a node that stops gives its tasks, blobs, partial spaces, quotas and archive to other members.
+"""Moves the tasks, blobs, partial spaces, quotas and archive of a stopping node to other members.
 
 All kinds of data move at the same time, until the same deadline. The node then logs one warning for what is left.
 """
@@ -27,7 +27,7 @@ class Round(NamedTuple):
 
 
 class Share(Protocol):
-    """This node's share of one kind of data."""
+    """One kind of data that a stopping node has to move, such as its blobs."""
 
     async def move(self) -> Round:
         """Try once to move what is left. It is cancelled at the deadline."""

@@ -2,8 +2,8 @@
 
 It is an extension only so that this runs at the same time as the hand-over of tasks and blobs.
 
-A *partial* space is stored only by some members, its *keepers*, and by the nodes that have it open. A *holding* is this
-node's copy of one. The frames of a *direct* topic go straight to its subscribers, and not through the overlay.
+A partial space is stored only by some members, its keepers, and by the nodes that have it open. A holding is this
+node's copy of one. The frames of a direct topic go straight to its subscribers, and not through the overlay.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PAUSE_S = 0.01  # between counts of the spaces that are left
 
 
 class HoldersExtension(Extension):
-    """Takes part in each stop. It is also the ``Share`` of the partial spaces: see ``hand_over.py``."""
+    """Runs the core's hand-over at each stop, and is the ``Share`` of the partial spaces (``hand_over.py``)."""
 
     def open(self, context: Context) -> None:
         super().open(context)

@@ -1,4 +1,4 @@
-"""Blocking calls that take or give back a resource, and that a signal may interrupt at any moment.
+"""Acquires and releases resources in the blocking API, so that a signal such as Ctrl-C cannot leak them.
 
 The exception of a signal handler is raised in the waiting thread, also when the call on the loop has just succeeded
 or has not begun. ``do`` runs a function on that loop, and waits for its result.

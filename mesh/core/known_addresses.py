@@ -20,7 +20,7 @@ Known: TypeAlias = list[tuple[NodeId | None, list[str]]]  # each member with its
 
 
 class KnownAddresses:
-    """Remembers what it wrote last, so that it writes to disk only after a change."""
+    """Loads and stores the addresses of members. It writes to disk only after a change."""
 
     def __init__(self) -> None:
         self._members: list[Put] = []
@@ -53,7 +53,7 @@ class KnownAddresses:
         others = (record for record in present if record.node != runtime.identity.id and record.addresses)
         rows = [(KNOWN, bytes(other.node), "\n".join(other.addresses).encode()) for other in islice(others, KNOWN_MAX)]
         if not rows:
-            # A node that is cut off keeps the members that it knew last, or it could not find them again.
+            # A partitioned node keeps the members that it knew last, or it could not find them again.
             ended = table.left_for_good()
             rows = [(KNOWN, node, addresses) for _, node, addresses in self._members if node not in ended]
         if rows != self._members:

@@ -1,7 +1,7 @@
 """Follows the links of a node as they open, change their role and close, and notifies the parts that use them.
 
-A link has one of two roles. The link to a *neighbour* belongs to the overlay, and carries gossip, probes and repair.
-A link *on demand* carries only direct messages. There is at most one link to a peer, so a link changes its role
+A link has one of two roles. The link to a neighbour belongs to the overlay, and carries gossip, probes and repair.
+A link on demand carries only direct messages. There is at most one link to a peer, so a link changes its role
 instead of being replaced:
 
     on demand ──the overlay wants the peer, and ``Neighbour`` is exchanged──▶ neighbour

@@ -62,7 +62,6 @@ class Table:
         self._journal = journal
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of ``key``."""
         return self._storage.get(self._name, key)
 
     def scan(self, first: bytes, after: bytes) -> Iterable[tuple[bytes, bytes]]:

@@ -1,4 +1,4 @@
-"""What `gossamer members` and the page show of a member beside its state: its lag, disk, absence and release.
+"""Collects each member's replication lag, disk, downtime and release, for `gossamer members` and the web page.
 
 Lag is measured only when it is asked for, so it costs an idle mesh nothing.
 """

@@ -1,6 +1,6 @@
 """The registry in which a node and its extensions declare their metrics. An extension exports it.
 
-Recording is an addition on the node's loop, without a lock. Figures that a part has anyway are read only at an export.
+Recording is an addition on the node's loop, without a lock. Values that a component has anyway are read on export.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Count:
 
 
 class Histogram:
-    """``counts[n]`` values were at most ``bounds[n]``, and above the bound before it. The last count has no bound."""
+    """A histogram: ``counts[n]`` values were at most ``bounds[n]`` and above the previous bound. The last has none."""
 
     __slots__ = ("bounds", "counts", "sum")
 
@@ -44,7 +44,6 @@ class Histogram:
         self.sum = 0.0
 
     def observe(self, value: float) -> None:
-        """Count one value."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
@@ -68,7 +67,7 @@ class Histogram:
 
 
 class Series(Generic[T]):
-    """One record for each combination of label values.
+    """The time series of one metric: a record for each combination of label values.
 
     Never use text from a peer as a label value, since the peer could then use up all ``SERIES_MAX`` combinations.
     """
@@ -92,7 +91,7 @@ class Series(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """``description`` is a sentence for people. ``read`` returns numbers or histograms, by the values of ``labels``."""
+    """A declared metric. ``read`` returns numbers or histograms, by the values of ``labels``."""
 
     kind: Kind
     description: str
@@ -148,13 +147,13 @@ class Metrics:
         return self._declared[name].read()
 
     def counter(self, name: str, description: str) -> Count:
-        """Declare a figure that only grows."""
+        """Declare a metric that only grows."""
         count = Count()
         self.computed("counter", name, description, (), lambda: {(): count.value})
         return count
 
     def gauge(self, name: str, description: str, read: Callable[[], float]) -> None:
-        """Declare a figure that ``read`` computes when it is asked for."""
+        """Declare a metric that ``read`` computes when it is asked for."""
         self.computed("gauge", name, description, (), lambda: {(): read()})
 
     def computed(

@@ -1,6 +1,6 @@
 """``CoreNode``: the arguments, start and stop of a node, and its extensions.
 
-A node object may be started and stopped several times. Each such *run* gets a new ``Runtime`` and a new ``Context``.
+A node object may be started and stopped several times. Each such run gets a new ``Runtime`` and a new ``Context``.
 A start pushes all that it opens on one exit stack, so a stop and a failed start share one order of closing.
 """
 

@@ -18,7 +18,7 @@ EVENTS = tuple(getattr(facts, class_name).name for class_name in facts.__all__ i
 
 
 def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
-    """Declare the figures of the core.
+    """Declare the metrics of the core.
 
     Counters begin at 0 for each value of a label, since Prometheus would miss the increase that creates a series.
     """

@@ -1,4 +1,4 @@
-"""The view of ``Runtime`` that its own helpers get.
+"""The interface through which the helpers of ``Runtime`` use the node's other components.
 
 ``Links``, ``Admission`` and ``Drain`` each coordinate most parts of a node, and ``Admission`` has to exist before those
 parts do. This interface lets them use the parts without importing the runtime, or reaching each other.
@@ -24,7 +24,7 @@ from mesh.transport.link import EstablishedLink
 
 
 class NodeParts(Protocol):
-    """The parts of one run of a node."""
+    """The components of a running node."""
 
     env: Env  # clock, network and threads, real or simulated
     identity: Identity
@@ -45,4 +45,4 @@ class NodeParts(Protocol):
         """Pass an event to the stack, and carry out its effects."""
 
     def emit(self, fact: Fact) -> None:
-        """Log a fact, and pass it to the node's observers."""
+        """Log an event, and pass it to the node's observers."""

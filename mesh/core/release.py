@@ -1,9 +1,9 @@
-"""Puts ``keeper=False`` into effect: the node hands its copies over, and only then asks the others not to count it.
+"""Decommissions a node that restarts with ``keeper=False``: it hands its data over, and then leaves all quorums.
 
 The node decides this itself and announces it in its record, so all members with that record choose the same keepers.
 Its ``keeping`` goes from "yes" through "ending" to "no".
 
-A *keeper* stores tasks, blobs and partial spaces for the mesh. While it is "ending", it takes no new copies but still
+A keeper stores tasks, blobs and partial spaces for the mesh. While it is "ending", it takes no new copies but still
 counts, since it may hold data that no other member has yet. A node that has ``keeper=False`` from its first start holds
 nothing, and begins with "no".
 """
@@ -40,7 +40,7 @@ def keeping_at_start(storage: Storage, *, is_keeper: bool, is_first_start: bool)
 
 
 class Release:
-    """Runs on a node with ``keeper=False``."""
+    """Runs the hand-over of a node with ``keeper=False``, and announces its end."""
 
     def __init__(self, context: Context, runtime: Runtime, extensions: Callable[[], Iterable[Extension]]) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""Limits the number of *replicas*: nodes that share one invitation, such as the pods of a deployment.
+"""Limits the number of replicas: nodes that share one invitation, such as the pods of a deployment.
 
 The limit is on those that run at a time, since a replica without a volume has a new key at each start. It is checked
 when a key joins: by the member that admits it, and by the replica itself, since several members may admit at once.

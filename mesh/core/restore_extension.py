@@ -1,6 +1,6 @@
 """Keeps a node that was restored from a backup from spending its shares of bounded counters and quotas twice.
 
-A share (its *rights*) belongs to a log. A restored node writes to new logs, which have to inherit the rights of its
+A share (its rights) belongs to a log. A restored node writes to new logs, which have to inherit the rights of its
 former ones. But it may have spent some after the backup, and a single member may be the only one with those writes. So
 it first asks all members how far they have its former logs, and waits until it has fetched as much.
 """
@@ -40,7 +40,7 @@ log = logging.getLogger("gossamer.node")
 
 
 class RestoreExtension(Extension):
-    """Answers restored members, and reports what waits on this node. Other extensions add to ``waits``."""
+    """Reconciles a restored node with the other members, and reports what waits. Other extensions add to ``waits``."""
 
     is_idle = True
 

@@ -113,7 +113,7 @@ LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNI
 
 
 class FactHistory:
-    """What a node remembers of its facts: counts for the metrics, and the first facts for the extensions."""
+    """Counts the node's events (facts) for the metrics, and buffers the first ones until the extensions open."""
 
     def __init__(self, dropped: Counter[DropReason], early_max: int) -> None:
         self.early: deque[Fact] | None = deque(maxlen=early_max)  # None once the extensions are open
@@ -123,7 +123,7 @@ class FactHistory:
 
 
 class Runtime:
-    """The parts of one run of a node, and the flow of events and messages between them. ``Node`` is its public side."""
+    """Owns the components of a running node, and routes events and messages between them. ``Node`` is its facade."""
 
     __slots__ = (
         "__dict__",  # the simulator injects faults by replacing methods of an instance
@@ -572,7 +572,7 @@ class Runtime:
         self.feed(do.LoopLate(by_ns))
 
     def emit(self, fact: Fact) -> None:
-        """Log a fact, and pass it to the node's observers."""
+        """Log an event, and pass it to the node's observers."""
         facts = self.facts
         facts.counts[fact.name] += 1
         if facts.early is not None:

@@ -41,7 +41,7 @@ BROKEN_FILE = LostData("", "this node's database has corrupt pages", "restart th
 
 @runtime_checkable
 class CheckedFile(Protocol):
-    """Storage that knows its damage only after reading it. ``SqliteStorage`` describes the members."""
+    """Storage that knows its damage only after reading it. ``SqliteStorage`` describes the methods."""
 
     @property
     def is_suspect(self) -> bool: ...
@@ -52,7 +52,7 @@ class CheckedFile(Protocol):
 
 
 class ScrubExtension(Extension):
-    """Also reports lost data to ``node.explain()``, and so to ``gossamer doctor`` and the page."""
+    """Runs the scrub, and reports lost data to ``node.explain()``, ``gossamer doctor`` and the web page."""
 
     is_idle = True
 
@@ -175,7 +175,7 @@ class ScrubExtension(Extension):
             self._damage.review()
 
     async def _ask_witnesses(self) -> None:
-        """End the loss of each base of which this node has all that the earlier members that are online have."""
+        """Clear the loss of a snapshot once this node has all that the older online members have of its space."""
         for replica, witnesses in self._damage.lost_bases():
             answers = [await self._heads_of(member, replica.title) for member in witnesses if self._is_present(member)]
             heads = [head for answer in answers for head in answer or ()]

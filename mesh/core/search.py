@@ -1,10 +1,10 @@
-"""Decides when a node has met its mesh or gives up, and implements the ``Surroundings`` of ``Joining``.
+"""Runs a starting node's search for its mesh, and supplies the observations on which ``Joining`` decides.
 
 Usually a node has met its mesh with its first member. But nodes that start together may meet each other first, and must
 not take each other for the mesh. So while an address that one of them was given may still answer, they ask their
 neighbours, until one answers that it is established.
 
-A node is *established* once its own search is over, or a neighbour has answered that it is. It is *new* while it waits
+A node is established once its own search is over, or a neighbour has answered that it is. It is new while it waits
 for a first member, and for ``CATCH_UP_S`` after it has met its mesh.
 """
 
@@ -56,7 +56,7 @@ async def wait_while(is_early: Callable[[], object], timeout_s: float | None = N
 
 
 class Search:
-    """The search of one run of a node for its mesh.
+    """Decides when a starting node has found its mesh, or gives up.
 
     ``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of other
     nodes, a way to find them, or ``alone=False``. ``round_left_s``: see ``Surroundings``.

@@ -1,7 +1,7 @@
-"""Refuses a second process with the key of a member, for as long as the first one answers.
+"""Detects a cloned data directory: refuses a second process with a member's key while the first one answers.
 
-A handshake shows the *boot* of a process, a random id from its start. A new boot under a known key is a restart or a
-copied data directory, and only the first process can show which. So the handshake waits while that one is probed.
+A handshake shows the boot id of a process, which is random at each start. A new boot id under a known key is a restart
+or a copied data directory, and only the first process can show which. So the handshake waits while that one is probed.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Check(Struct):
 
 
 class SecondProcesses:
-    """Probes first processes. ``boot`` is that of this process. ``send`` needs a link, and ``post`` may use relays."""
+    """Probes the process that had a key first. ``boot`` is this one's id. ``send`` needs a link; ``post`` does not."""
 
     def __init__(
         self,

@@ -43,7 +43,7 @@ from mesh.trust.statements import is_own_space
 
 
 class StoredSpace(NamedTuple):
-    """Unless ``is_whole``, records are damaged, and ``document`` may lack writes."""
+    """A space that was read from disk. Unless ``is_whole``, records are damaged, and ``document`` may lack writes."""
 
     document: Document
     is_whole: bool

@@ -1,4 +1,4 @@
-"""What a data directory knows about its mesh. It is read without a change, whether or not the node runs."""
+"""Reads the members and the mesh id from a data directory without changing it, whether or not its node runs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from mesh.trust.statements import is_own_space
 
 
 def has_data(directory: Path) -> bool:
-    """Whether it has values, messages, tasks or blobs that a mesh would receive. True if it cannot be read."""
+    """Whether the directory has values, messages, tasks or blobs that a mesh would receive. True if unreadable."""
     if not (directory / FILE).exists():
         return False
     with suppress(sqlite3.Error), _rows_of(directory) as rows:
@@ -31,7 +31,7 @@ def has_data(directory: Path) -> bool:
 
 
 def known_keys(directory: Path) -> set[bytes]:
-    """The keys of the present and former members that it knows."""
+    """The keys of the present and former members that the directory lists."""
     with suppress(sqlite3.Error), _rows_of(directory) as rows:
         tables = (KNOWN, records.COUNTED, records.FORMER, records.ABSENT)
         return {key for table in tables for key, _ in rows.scan(table, b"") if len(key) == KEY_BYTES}
@@ -39,7 +39,7 @@ def known_keys(directory: Path) -> set[bytes]:
 
 
 def known_addresses(directory: Path) -> list[str]:
-    """The addresses at which its node looks for the mesh after a restart."""
+    """The addresses at which the node looks for the mesh after a restart."""
     with suppress(sqlite3.Error), _rows_of(directory) as rows:
         known = KnownAddresses().load(rows, has_new_seeds=False)
         return [address for _, addresses in known for address in addresses]
@@ -55,7 +55,7 @@ def mesh_id(directory: Path) -> bytes | None:
 
 
 def is_invited(directory: Path) -> bool:
-    """Whether its mesh admits by invitation."""
+    """Whether the directory's mesh admits by invitation."""
     with suppress(sqlite3.Error), _rows_of(directory) as rows:
         return is_enrolled(rows)
     return False

@@ -81,7 +81,6 @@ class Timers:
             timer.cancel()
 
     def close(self) -> None:
-        """Cancel all timers."""
         for timer in self._timers.values():
             timer.cancel()
         self._timers.clear()

@@ -1,8 +1,8 @@
-"""Repairs what the broadcast has missed, by comparing logs with a neighbour and requesting the missing frames.
+"""Anti-entropy: repairs what the broadcast has missed, by comparing logs with a neighbour and fetching the rest.
 
-The *vector* of a node has the head of each of its logs. A node sends a digest of it on each new link, and to one random
-neighbour in each round. If the digests differ, the two exchange the entries that have changed since their last exchange
-(request skipping, as in ssb-ebt). Each then requests what it lacks, from one neighbour for each log.
+A node's version vector has the head of each of its logs. A node sends a digest of it on each new link, and to one
+random neighbour in each round. If the digests differ, the two exchange the entries that have changed since their last
+exchange (request skipping, as in ssb-ebt). Each then requests what it lacks, from one neighbour for each log.
 
 Equal sequence numbers with different hashes mean that an origin has signed two histories. The neighbour's last frame is
 then requested, so that ``mesh/state`` has both frames and can prove the fork. If the neighbour is ahead on the other

@@ -256,7 +256,7 @@ class Send(Struct, frozen=True):
 class Push(Struct, frozen=True):
     """Send the frame that caused ``held`` to ``peers``, unchanged.
 
-    If a peer's BROADCAST lane is full, the runtime reports ``PushRefused``, and that peer gets an *ihave* instead.
+    If a peer's BROADCAST lane is full, the runtime reports ``PushRefused``, and that peer gets an ihave instead.
     """
 
     held: Held

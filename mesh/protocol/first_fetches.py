@@ -1,9 +1,9 @@
-"""Remembers what neighbours announced of a space that this node fetches for the first time.
+"""Tracks the initial sync of each space, so that ``space.ready()`` waits for all that neighbours have announced.
 
 ``Logs`` forgets the claims of a neighbour when its link ends, since it can ask no other node for them. A lost link
 would then look like the end of the fetch, and ``space.ready()`` would return with a part of the space.
 
-A *claim* is a neighbour's report that it holds more of a log than this node. The *directory* is the internal space that
+A claim is a neighbour's report that it holds more of a log than this node. The directory is the internal space that
 lists which members hold which partial spaces. A joining node has it once ``Joining`` no longer awaits it.
 """
 

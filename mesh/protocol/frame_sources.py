@@ -1,10 +1,10 @@
 """Chooses the neighbours that announce new frames to this node.
 
-In Plumtree every lazy link carries *ihave*. In a full mesh of n nodes, that would be n^2 / 2 messages for one write.
-But a link loses frames only when it ends, which both ends notice. So ihaves are needed only if a link is cut silently,
+In Plumtree every lazy link carries ihave. In a full mesh of n nodes, that would be n^2 / 2 messages for one write.
+But a link loses frames only when it ends, which both ends notice. So ihaves are needed only if a link fails silently,
 or if the origin crashes after pushing to some of its peers.
 
-For that, one announcer is enough: the next peer in the order of keys. It cannot cover a cut of its own link, so a
+For that, one announcer is enough: the next peer in the order of keys. It cannot cover the failure of its own link, so a
 second one announces the frames that the first one writes.
 
 The announcers form a ring, so each frame reaches all nodes, and a write costs n - 1 frames and n ihaves. A node that
@@ -68,7 +68,6 @@ class FrameSources:
         return [SetTimer(LISTEN, self._config.settle_ms * MILLISECOND)]
 
     def lost(self, peer: NodeId) -> None:
-        """The link to ``peer`` ended."""
         self._peers.pop(peer, None)
         self._has_lost = True
 

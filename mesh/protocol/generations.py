@@ -1,7 +1,7 @@
 """Gives a space a new stream each time it is dropped, so that old writes cannot return.
 
 A node that has not heard of the drop keeps writing to the old stream, which the others reject. The streams of a space
-are numbered by *generation*, so members that drop it concurrently begin the same next stream. The stream of generation
+are numbered by generation, so members that drop it concurrently begin the same next stream. The stream of generation
 0 is the plain name of the space.
 """
 

@@ -1,22 +1,23 @@
 """Chooses the members to link to: HyParView (Leitão, Pereira, Rodrigues, DSN 2007).
 
-The *active view* has the members with a link. The *passive view* has only the nodes that are known from a *shuffle*
+The active view has the members with a link. The passive view has only the nodes that are known from a shuffle
 (an exchange of addresses with a peer) and are not in the member table yet. In a small mesh all members
-are linked to each other (a *full mesh*). In a larger one a node aims for ln(N) + 2 links, by default between 6 and 12.
+are linked to each other (a full mesh). In a larger one a node aims for ln(N) + 2 links, by default between 6 and 12.
 It evicts peers only above 16 links, so that a mesh that grows past the limit keeps the links that it has.
 
 There are two differences from the paper. Members that are down are dialled again and again (``_maintain``), since
-HyParView's overlay can split for good (iroh-gossip #86, #152). And there are no random walks (JOIN, FORWARDJOIN), since
-membership is flooded anyway. Candidates come from the member table, and shuffles add those whose record is missing.
+HyParView's overlay can stay partitioned (iroh-gossip #86, #152). And there are no random walks (JOIN, FORWARDJOIN),
+since membership is flooded anyway. Candidates come from the member table, and shuffles add those whose record is
+missing.
 
-The paper assumes that every member can dial every other. That is not so in a *site*, a group of members behind one NAT.
-They can dial each other and a *hub* with a public address, but cannot be dialled from outside. So a member that is
-evicted and finds no replacement *returns*: it dials the evicting peer again, and marks the link as needed. The hub
-neither evicts such a *dependant* nor counts it towards its limit, until the dependant has enough other links.
+The paper assumes that every member can dial every other. That is not so in a site, a group of members behind one NAT.
+They can dial each other and a hub with a public address, but cannot be dialled from outside. So a member that is
+evicted and finds no replacement returns: it dials the evicting peer again, and marks the link as needed. The hub
+neither evicts such a dependant nor counts it towards its limit, until the dependant has enough other links.
 
-A large site has enough links within itself, so their number does not show that it is cut off. Therefore an eviction
-names a *witness*: a member whose link stays. An evicted member that cannot dial the witness returns, too. A site
-can also lose its link to the hub with the member that held it, so the neighbours of that member make the same check.
+A large site has enough links within itself, so their number does not show that it is isolated. Therefore an eviction
+names a witness: a member whose link stays. An evicted member that cannot dial the witness returns, too. A site can
+also lose its link to the hub with the member that held it, so the neighbours of that member make the same check.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks neighbours whether they reach a member that has no link to this node.
+"""Fast failure detection: asks the neighbours whether they reach a member that has no link to this node.
 
 The system closes the connections of a process that dies, so a closed link is evidence at once. If no peer reaches the
 member and its host refuses a new connection, ``Swim`` declares it down within a round trip, without a suspicion.
@@ -6,7 +6,7 @@ member and its host refuses a new connection, ``Swim`` declares it down within a
 It does the same without a refusal if all peers report that their own links to the member have just closed. In the other
 cases in which no peer reaches the member, it is only suspected.
 
-Each peer answers with a *verdict*: "alive" (the member answered its probe), "silent" (it did not), "closed" (their link
+Each peer answers with a verdict: "alive" (the member answered its probe), "silent" (it did not), "closed" (their link
 closed unexpectedly a short time ago) or "unlinked" (they have no link).
 """
 

@@ -20,9 +20,9 @@ A node is ``searching`` while it looks for a first member, ``syncing`` while it 
 announced, and then ``joined``. Whenever it reaches no member, it is ``unreached`` if it has ``alone=False`` or evidence
 that a mesh exists. Otherwise it is ``alone``, and acts as a mesh of one.
 
-A node has *met* its mesh when it knows a member, and has no reason to think that both still wait for the real one
-(``mesh/core/search.py``). The *directory* is the internal space that lists which members hold which partial spaces. A
-neighbour *announces* how far it holds each log when its link opens.
+A node has met its mesh when it knows a member, and has no reason to think that both still wait for the real one
+(``mesh/core/search.py``). The directory is the internal space that lists which members hold which partial spaces. A
+neighbour announces how far it holds each log when its link opens.
 
 The answers are computed on demand from the ``Surroundings``, since they depend on time as much as on events.
 """
@@ -85,7 +85,7 @@ CHECK_MESH = "Check that a member runs and can be reached, and that the secret i
 
 
 class Surroundings(Protocol):
-    """What the node observes at present. ``mesh/core/search.py`` implements it."""
+    """The observations of the node on which ``Joining`` decides. ``mesh/core/search.py`` implements them."""
 
     began_at: float  # when the search began, by ``clock``
     met_at: float | None  # when the node met its mesh
@@ -131,7 +131,7 @@ class Surroundings(Protocol):
 
 
 class Joining:
-    """What one run of a node knows of its mesh. Its state is ``searching`` until ``begin``."""
+    """Computes the join state of a running node. The state is ``searching`` until ``begin``."""
 
     def __init__(self, *, may_be_alone: bool) -> None:
         self.may_be_alone = may_be_alone  # the argument ``alone`` of the node

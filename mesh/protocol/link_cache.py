@@ -1,7 +1,7 @@
-"""Decides when a link on demand is probed, released or given up. Such links are outside the overlay's active view.
+"""The pool of on-demand links, which are outside the overlay: decides when one is probed, released or closed.
 
-An idle link costs nothing, so nothing shows that its path was cut. It is probed before it is used again, and while an
-answer is outstanding. If the peer stays silent, the link is closed.
+An idle link costs nothing, so nothing shows that its path has failed. It is probed before it is used again, and while
+an answer is outstanding. If the peer stays silent, the link is closed.
 
 A working link is closed only when both ends agree, so that no message is under way: the end that sends
 ``Release`` sends nothing more until the other has closed the link, or has answered ``Retain``.

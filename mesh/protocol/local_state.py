@@ -1,4 +1,4 @@
-"""What the protocols need from the node's spaces. ``logs.py`` and ``first_fetches.py`` explain the terms."""
+"""The interface through which the protocols query the node's spaces. ``logs.py`` explains the terms."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from mesh.protocol.effects import Slot
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalState:
-    """The runtime fills it with functions of the spaces, which the protocols must not import."""
+    """Callbacks into the spaces, which the protocols must not import. The runtime supplies them."""
 
     is_withheld: Callable[[str], bool]  # whether a stream goes only to some members
     finished: Callable[[], Iterable[Slot]]  # the logs that an operation in another log has closed

@@ -3,10 +3,10 @@
 Broadcast and anti-entropy share this table, so that they do not fetch the same frames twice. When a partition heals,
 several neighbours announce the same logs, and each log is requested from one of them at a time.
 
-The *vector* of a node has the head of each of its logs. Some logs are not part of the comparison of vectors. A
-*finished* log was closed by an operation in another log, so nodes that agree on the other logs agree on it too. A
-*pruned* log is a finished one that was compacted so far that no head is left (``pruning.py`` in ``mesh/state``). A
-*withheld* stream goes only to some members, which exchange it directly.
+A node's version vector has the head of each of its logs. Some logs are not part of the comparison of vectors. A
+finished log was closed by an operation in another log, so nodes that agree on the other logs agree on it too. A
+pruned log is a finished one that was compacted so far that no head is left (``pruning.py`` in ``mesh/state``). A
+withheld stream goes only to some members, which exchange it directly.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Ask(NamedTuple):
 
 
 class Logs:
-    """The vector of this node, and what is known of its neighbours' vectors.
+    """The version vector of this node, and what is known of its neighbours' vectors.
 
-    ``heads`` mirrors the logs that the node stores, and so has their limits. A *claim* is a neighbour's report that it
+    ``heads`` mirrors the logs that the node stores, and so has their limits. A claim is a neighbour's report that it
     holds more of a log. Claims are untrusted, so at most ``claims_max`` are kept for each neighbour. The others are
     learned in a later round.
 

@@ -38,7 +38,7 @@ class State(enum.IntEnum):
 
     @property
     def word(self) -> MemberState:
-        """Its name for observers."""
+        """The state's name for observers."""
         return _WORDS[self]
 
 
@@ -97,7 +97,7 @@ class Member(Struct, eq=False, gc=False):
 
     @property
     def is_former(self) -> bool:
-        """Whether it has left, or is down and has no disk. Neighbours do not compare such members."""
+        """Whether the member has left, or is down and has no disk. Neighbours do not compare such members."""
         return self.state is LEFT or (self.state is DOWN and not self.record.durable)
 
     def view(self, rtt_ms: float | None) -> MemberView:
@@ -119,7 +119,7 @@ class Member(Struct, eq=False, gc=False):
 class MemberTable:
     """The members by key, including this node. ``Roster`` keeps their number within ``members_max``.
 
-    A member is *present* while it is alive or suspect, and otherwise *absent*. A *former* member has left, or is down
+    A member is present while it is alive or suspect, and otherwise absent. A former member has left, or is down
     and has no disk. A new neighbour is sent only some former members, so the ``digest`` leaves them all out.
     """
 

@@ -1,4 +1,4 @@
-"""The nodes that are refused because their version of the protocol is below ``OLDEST_VERSION``.
+"""Tracks the nodes that are refused because their protocol version is below ``OLDEST_VERSION``.
 
 The handshake is the same in all versions, so only a node's signed record shows its version. That comes from the node
 itself, or from a member with a lower ``OLDEST_VERSION``, which still admits it.

@@ -1,4 +1,4 @@
-"""Distinguishes a network partition from a crash: several members that stop answering together are probably cut off.
+"""Distinguishes a network partition from a crash: in a partition, several members stop answering together.
 
 The protocols do not act on this guess. It is only reported, as ``PartitionSuspected`` and ``PartitionHealed``.
 """

@@ -1,8 +1,8 @@
 """Broadcasts new frames along a spanning tree: Plumtree (Leitão, Pereira, Rodrigues, SRDS 2007).
 
-An *eager* peer gets a frame at once. A *lazy* peer gets only an announcement (*ihave*). If the frame does not follow,
-it requests it and becomes eager (*graft*). A node that gets a frame twice asks the later sender to make it lazy
-(*prune*). So the eager links converge to a tree of shortest paths.
+An eager peer gets a frame at once. A lazy peer gets only an announcement (ihave). If the frame does not follow,
+it requests it and becomes eager (graft). A node that gets a frame twice asks the later sender to make it lazy
+(prune). So the eager links converge to a tree of shortest paths.
 
 There are six differences from the paper.
 
@@ -70,15 +70,15 @@ Event: TypeAlias = (
 
 RELAY = ("tree", "relay")
 IHAVE = ("tree", "ihave")
-CROWD_LOGS = 10  # this many logs that wait to be announced are a *crowd*: see ``Announcements``
+CROWD_LOGS = 10  # this many logs that wait to be announced show a write burst: see ``Announcements``
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlumtreeConfig:
     """Settings of the broadcast (Plumtree).
 
-    Frames are pushed along a tree. Other links carry announcements (*ihave*), so that a node can request a frame that
-    it missed (*graft*).
+    Frames are pushed along a tree. Other links carry announcements (ihave), so that a node can request a frame that
+    it missed (graft).
     """
 
     # Milliseconds for which frames are batched before they are relayed. A single frame after a pause is relayed at
@@ -429,11 +429,11 @@ class Plumtree:
 
 
 class Announcements:
-    """Collects the logs that have grown, and decides when lazy peers get an *ihave* for them.
+    """Collects the logs that have grown, and decides when lazy peers get an ihave for them.
 
-    When many nodes write at once (a *crowd*), a change that depends on a missing one reveals the gap sooner than an
-    ihave would (``Implied``). So a crowd is announced less often. While it keeps writing to a single space, each ihave
-    also names only a few of its logs.
+    When many nodes write at once (a write burst), a change that depends on a missing one reveals the gap sooner than an
+    ihave would (``Implied``). So a burst is announced less often. While it continues in a single space, each ihave also
+    names only a few of its logs.
 
     Invariant: the timer is set while ``pending`` is not empty.
     """
@@ -446,7 +446,7 @@ class Announcements:
         self._overlay = overlay
         self.pending: dict[Slot, tuple[NodeId, ...]] = {}  # the peers to notify of each log, oldest log first
         self._sent_at = 0  # when the last ihaves were sent
-        self._is_crowd = False  # whether those were for a crowd
+        self._is_crowd = False  # whether those were for a write burst
         self._grown = 0  # how often a log has grown since then
 
     def note(self, peers: tuple[NodeId, ...], slot: Slot, now: int) -> list[Effect]:

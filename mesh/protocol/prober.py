@@ -4,10 +4,10 @@ The first probe is direct. The second is also sent through other peers. If that 
 and the probes continue. Unlike in the paper, timeouts follow each link's round-trip time (RFC 6298). A node that ran
 late probes again before it suspects a peer (Lifeguard's local health, Dadgar et al. 2017, arXiv:1707.00788).
 
-The more links a node has, the less it probes most of them. It often probes its *successor*, the peer with the next
-key. In a full mesh these links form a ring, which every partition cuts. The other links are *spare*: together they
-get about as many probes as one link, but each is still probed every ``interval_max_ms``. A missed answer causes
-probes on all links, and a rumour causes one to the member that it names.
+The more links a node has, the less it probes most of them. It often probes its successor, the peer with the next key.
+In a full mesh these links form a ring, which every partition breaks. The other links are spare: together they get
+about as many probes as one link, but each is still probed every ``interval_max_ms``. A missed answer causes probes on
+all links, and a rumour causes one to the member that it names.
 """
 
 from __future__ import annotations
@@ -400,7 +400,6 @@ class Prober:
         return [*out, self._arm_idle(watch, now)]
 
     def on_ack(self, peer: NodeId, number: int, now: int) -> None:
-        """``peer`` answered a probe."""
         if (watch := self.watches.get(peer)) and watch.answered(number, now):
             self.recover()
 

@@ -3,7 +3,7 @@
     record     MessagePack array (node key, name, incarnation, left, addresses, protocol version, durable, status, …)
     signature  Ed25519 over purpose "member", mesh id, record; 64 bytes, last
 
-The *incarnation* is the version of the record. A member raises it to change its record, or to refute a suspicion.
+The incarnation is the version of the record. A member raises it to change its record, or to refute a suspicion.
 
 Only the member can sign one, so no other node can raise its incarnation, change its address or make it leave. Fields
 that a newer version appended are covered by the signature, kept and forwarded; this version does not read them.

@@ -1,14 +1,14 @@
-"""Spreads news about members, and decides which news to believe (SWIM, Das et al. 2002, section 4).
+"""Gossips changes of membership, and decides which of them to accept (SWIM, Das et al. 2002, section 4).
 
 News is flooded over all links. A node forwards only what raised ``(incarnation, state)`` in its table, so each flood
-ends. That a member is alive or has left comes as its own signed *record*. That it is suspect or down comes as a
-*rumour* from another node. A rumour is believed only with the record of its incarnation: links keep their order, so a
+ends. That a member is alive or has left comes as its own signed record. That it is suspect or down comes as a
+rumour from another node. A rumour is believed only with the record of its incarnation: links keep their order, so a
 correct peer has sent that record before.
 
 When a large mesh starts or heals, each node receives hundreds of records within milliseconds, over every link. So it
 batches them for a moment, and forwards each only to the peers that have not sent it meanwhile.
 
-A *former* member has left, or is down and has no disk. A new neighbour is sent only some of them. If it then sends
+A former member has left, or is down and has no disk. A new neighbour is sent only some of them. If it then sends
 outdated news about one that was left out, it gets the current state in reply.
 """
 
@@ -191,7 +191,6 @@ class Roster:
         return [] if table == self.table.digest() else self._introduce(peer)
 
     def lost(self, peer: NodeId) -> None:
-        """The link to ``peer`` ended."""
         self._greeted.pop(peer, None)
 
     def _introduce(self, peer: NodeId) -> list[Effect]:

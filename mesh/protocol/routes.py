@@ -65,13 +65,11 @@ class Routes:
     # -- links -------------------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """Add a new link."""
         self._behind[peer] = {}
         self._fresh[peer] = None
         self._cache.clear()
 
     def lost(self, peer: NodeId) -> None:
-        """Remove a link that has closed."""
         self._behind.pop(peer, None)
         self._fresh.pop(peer, None)
         self._listeners.pop(peer, None)

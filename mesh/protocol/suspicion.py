@@ -1,4 +1,4 @@
-"""How long a suspected member may prove that it is alive before it counts as down (Lifeguard).
+"""Suspicion timeouts: how long a suspected member has to prove that it is alive before it is down (Lifeguard).
 
 Source: Dadgar, Phillips, Currey 2017, arXiv:1707.00788. Beyond the paper: time in which this node itself did not run
 does not count, since a refutation may have been waiting in its own queue meanwhile.

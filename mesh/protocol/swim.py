@@ -1,10 +1,10 @@
 """Detects which members are alive: SWIM (Das et al. 2002) with Lifeguard (Dadgar et al. 2017).
 
-There are two detectors. The first reacts to a *closed link*, since the system closes the connections of a process that
+There are two detectors. The first reacts to a closed link, since the system closes the connections of a process that
 dies. The member is dialled again, and the peers are asked whether they reach it (``inquiries.py``). If none does and
 the dial is refused, it is down within a round trip.
 
-The second reacts to *silence*, as of a frozen process or a cut cable. The peer is probed directly and then through
+The second reacts to silence, as of a frozen process or a pulled cable. The peer is probed directly and then through
 others (``prober.py``). After that it is suspected, and has some time to refute that (``suspicion.py``). Unlike in the
 paper, a node probes only the peers that it has a link to.
 

@@ -1,16 +1,16 @@
-"""Decides who belongs to a mesh by invitation, and with which rights. It does no I/O.
+"""Authentication and authorization for invitation-only meshes: who is a member, with which rights. It does no I/O.
 
 Start with ``statements.py``, which has what can be signed. ``trust.py`` derives members and rights from those
 statements, ``gate.py`` applies them in a handshake, and ``policy.py`` maps each action to the right that it needs.
 
 The package uses these terms:
 
-    charter     the first statement of a mesh; all others are signed for its id
+    charter     the root of trust of a mesh; all other statements are signed for its id
     spare key   the key that signs the charter, and the only one that can replace an administrator's key
     ticket      the key pair of an invitation; its public key identifies the invitation
-    standing    the name and role of an invited key, and whether it is revoked
+    invitee     the name and role of an invited key, and whether it is revoked
     issuer      a node with the role admin, which renews the certificates that other nodes need for links
     replica     one of several nodes that share an invitation and its name
     cut         positions in logs, up to which writes still count after a right has ended
-    mixed       of a mesh: it began with a shared secret, which admits nodes until a ``Closure`` is signed
+    mixed       a mesh that began with a shared secret, which admits nodes until a ``Closure`` is signed
 """

@@ -35,7 +35,7 @@ REPLICAS_NAME_BYTES_MAX = NAME_BYTES_MAX - 9  # a dash and a short id follow
 class AdminKey:
     """An administrator's key or the spare key, with the ``chain`` of statements that proves its authority.
 
-    The chain begins with the charter. Raises ``ValueError`` if it does not appoint this key.
+    The chain begins with the mesh's root statement (charter). Raises ``ValueError`` if it does not appoint this key.
     """
 
     def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:

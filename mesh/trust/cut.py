@@ -1,4 +1,4 @@
-"""Cuts: positions in the logs of some keys, up to which their writes count after a right has ended.
+"""Encodes the cut of a revocation: the last position in each of a node's logs at which its writes still count.
 
 Clocks cannot decide which writes came before a revocation, since the revoked node dates its own. So the administrator
 signs positions, and every node keeps the same writes.

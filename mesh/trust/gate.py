@@ -3,7 +3,7 @@
 A certificate ends at its date, or when this node has held it for a whole lifetime, whichever is first. The second rule
 needs no wall clock, so a certificate that a wrong clock has dated far ahead cannot admit a revoked node for longer.
 
-An *issuer* is a node with the role admin, and renews certificates. In this module ``claimed`` holds only the statements
+An issuer is a node with the role admin, and renews certificates. In this module ``claimed`` holds only the statements
 that the peer has presented. Their signatures are verified, but the peer may have left out others, such as a revocation.
 """
 
@@ -38,7 +38,7 @@ REVOCATIONS_MAX = 32  # the most statements in ``Credential.revocations``; more 
 
 
 class Credential(msgspec.Struct, frozen=True, array_like=True):
-    """What each side of a handshake presents, so that a node that has never heard of it can admit it."""
+    """The signed statements that a peer presents in a handshake, so that a node that does not know it can admit it."""
 
     chain: Annotated[list[bytes], Meta(max_length=3)]  # from the charter to its acceptance
     certificate: Annotated[list[bytes], Meta(max_length=4)]  # its issuer's chain, then its certificate

@@ -15,7 +15,7 @@ PREFIX = "gossamer-invite-"
 class Invite:
     """An invitation as its user holds it. Raises ``ValueError`` if the statements do not match the key.
 
-    It has a secret key, the *ticket*, and the statements from the charter to the ``Invitation`` that names this key.
+    It has a secret key, the ticket, and the statements from the charter to the ``Invitation`` that names this key.
     The ticket signs the key of the new node, so the node can join while the administrator is offline.
     """
 

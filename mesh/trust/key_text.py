@@ -1,4 +1,4 @@
-"""A secret key and its statements as one line of text: the form of invitations and of administrators' keys."""
+"""Encodes a secret key and its signed statements as one line of text, for invitations and administrators' keys."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""An administrator's signed announcement that a statement with a cut will follow.
+"""An administrator's signed advance notice that a right is about to end, as by a revocation.
 
 A notice is encoded like a statement. But it is not stored, and does not affect which writes count.
 
-A member that receives one briefly stops accepting the logs concerned. That keeps writes beyond the cut from being
-confirmed or compacted while the cut is computed (``mesh/state/intake/authorization.py``).
+A member that receives one briefly stops accepting the logs concerned. That keeps writes beyond the last valid position
+(the cut) from being confirmed or compacted while that is computed (``mesh/state/intake/authorization.py``).
 """
 
 from __future__ import annotations

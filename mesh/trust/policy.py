@@ -1,4 +1,4 @@
-"""Which right each action needs. What is not listed here is closed to readers."""
+"""The access policy: maps each action to the right that it needs. The role reader is denied what is not listed."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Need(NamedTuple):
         return f"{verb} the {self.kind} {self.name!r}" + (f" of the namespace {self.namespace!r}" if is_inside else "")
 
     def denial(self, who: object, standing: Standing | None, trust: Trust) -> AccessDenied:
-        """The error for a caller that lacks it."""
+        """The error for a caller that lacks this right."""
         if standing is None:
             return AccessDenied(str(who), self.action, "Its invitation is not known here")
         revoked = "It was revoked: ask for a new invitation, and use a new data directory"

@@ -1,4 +1,4 @@
-"""The caller, as handlers, capabilities and tasks see it."""
+"""The authenticated identity of a caller, as handlers, capabilities and tasks see it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The signed statements of a mesh by invitation, and their bytes: signer (32), signature (64), a MessagePack array.
+"""The signed statements that define an invitation-only mesh. Each is signer (32 bytes), signature (64), MessagePack.
 
     spare key ── Charter, Appointment, Dismissal
       administrator's key ── Invitation, ReplicaInvitation, Revocation, Grant, Withdrawal, Privacy, Closure
@@ -6,10 +6,10 @@
           issuer, a node with the role admin ── Certificate
           any invited node ── Witness
 
-Each line names a key and what it may sign. The *spare key* creates the mesh, and is then needed only to replace an
-administrator's key. A *ticket* is a key pair that is made for one invitation, and given to the invited user.
+Each line names a key and what it may sign. The spare key creates the mesh, and is then needed only to replace an
+administrator's key. A ticket is a key pair that is made for one invitation, and given to the invited user.
 
-A statement depends only on statements with a lower ``Signed.order``. A statement that ends a right has a *cut*: the
+A statement depends only on statements with a lower ``Signed.order``. A statement that ends a right has a cut: the
 positions in logs up to which writes still count (``cut.py``).
 """
 
@@ -125,7 +125,7 @@ class Revocation(_Statement, frozen=True, tag=5):
     is_for_unused: bool = False
 
     def ends(self, invitation: Invitation, key: NodeId | None) -> bool:
-        """Whether it ends ``invitation``, which is for the same name, for ``key``. None stands for a new key."""
+        """Whether this ends ``invitation``, which is for the same name, for ``key``. None stands for a new key."""
         if isinstance(invitation, ReplicaInvitation) and (key in self.tickets or key in self.spared):
             return key in self.tickets
         is_earlier = invitation.issued_ms < self.before_ms and invitation.ticket not in self.spared
@@ -173,7 +173,7 @@ class Grant(_Statement, frozen=True, tag=8):
     at_ms: _MS
 
     def covers(self, kind: Kind, name: str, access: Access = "write", namespace: str | None = None) -> bool:
-        """Whether it gives ``access`` to the thing ``name``, which lies in ``namespace``."""
+        """Whether this grant gives ``access`` to the resource ``name``, which lies in ``namespace``."""
         if access == "write" and self.access != "write":
             return False
         if self.kind == kind:
@@ -194,7 +194,7 @@ class Withdrawal(_Statement, frozen=True, tag=9):
     is_all: bool = False
 
     def includes(self, named: Grant, other: Grant) -> bool:
-        """Whether it ends ``other``, which is for the same member as the grant that it has ``named``."""
+        """Whether this withdrawal ends ``other``, which is for the same member as the grant that it has ``named``."""
         is_alike = self.is_all or (other.kind, other.pattern) == (named.kind, named.pattern)
         return is_alike and other.at_ms < self.before_ms
 
@@ -252,7 +252,7 @@ class Signed(Struct, frozen=True):
 
     @property
     def changes_rights(self) -> bool:
-        """Whether it can change what a key may do. Certificates and witnesses matter only for links."""
+        """Whether the statement can change what a key may do. Certificates and witnesses matter only for links."""
         return not isinstance(self.statement, Certificate | Witness)
 
     def is_authentic(self, suite: Suite, charter_id: bytes) -> bool:

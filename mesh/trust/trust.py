@@ -57,7 +57,7 @@ class Standing(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """Its name for messages, with its short id if replicas share the name."""
+        """The name for messages, with its short id if replicas share the name."""
         return f"{self.name} ({self.key.short})" if self.is_replica else self.name
 
     @property
@@ -132,7 +132,7 @@ class Trust:
         return bool(self._kept)
 
     def standing(self, key: NodeId) -> Standing | None:
-        """Return the standing of ``key``, or ``None`` if it is not invited or its statements have not arrived yet."""
+        """Return the invitee with ``key``, or ``None`` if it is not invited or its statements have not arrived."""
         return self.standings.get(key)
 
     def is_revoked(self, key: NodeId) -> bool:
@@ -154,18 +154,18 @@ class Trust:
     def allows(
         self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
     ) -> bool:
-        """Whether ``key`` now has ``access`` to the thing ``name``, which lies in ``namespace``."""
+        """Whether ``key`` now has ``access`` to the resource ``name``, which lies in ``namespace``."""
         return self.permits(self.standings.get(key), kind, name, access, namespace)
 
     def named(self, name: str) -> Standing:
-        """Return the standing of a caller that has no key: that of the member with this name, or else a reader's."""
+        """Return the invitee for a caller that has no key: the member with this name, or else a reader."""
         valid = (standing for standing in self.standings.values() if standing.name == name and not standing.is_revoked)
         cuts = tuple(revocation.cut for revocation in self._revocations.get(name, ()) if not revocation.is_for_unused)
         unknown = Standing(self.root.signer, name, "reader", b"", cuts)
         return max(valid, key=lambda standing: (ROLES.index(standing.role), standing.key), default=unknown)
 
     def permits(self, standing: Standing | None, kind: Kind, name: str, access: Access, namespace: str | None) -> bool:
-        """Like ``allows``, for a standing. None stands for a key that is not invited."""
+        """Like ``allows``, for an invitee. None stands for a key that is not invited."""
         is_public = (name if kind == "namespace" else namespace) not in self.private
         if standing is None:
             return is_public and self.is_mixed
@@ -240,7 +240,7 @@ class Trust:
         return sorted(NodeId(key) for key in self._admins if key not in self._kept)
 
     def invitation(self, ticket: bytes) -> Invitation:
-        """The invitation behind a ``Standing``."""
+        """The invitation behind an ``Invitee``."""
         return cast(Invitation, self.invitations[ticket].statement)
 
     def invitation_of(self, key: NodeId) -> Invitation:
@@ -314,7 +314,7 @@ class Trust:
         return {"role": role, "revoked": is_revoked, "ends_ms": None if is_revoked else self.end_ms(key)}
 
     def chain(self, key: NodeId) -> list[bytes]:
-        """The statements that lead from the charter to the standing of ``key``."""
+        """The statements that lead from the charter to the membership of ``key``."""
         standing = self.standings.get(key)
         if standing is None:
             return []
@@ -444,7 +444,7 @@ class Trust:
         return True
 
     def _update(self, key: NodeId) -> None:
-        """Compute the standing of ``key`` again."""
+        """Compute the name and role of ``key`` again."""
         invitations = [self.invitation(ticket) for ticket in self._tickets[key]]
         # The highest role counts, since a lower one would undo writes without a cut.
         best = max(invitations, key=lambda invitation: invitation.rank)

@@ -1,4 +1,4 @@
-"""Proves to a member that was away that a key joined before its invitation expired.
+"""Proves to a member that was offline that a new node joined before its invitation expired.
 
 The key could claim any date. So the neighbour that has been a member longest signs a ``Witness`` for it. That neighbour
 has a witness too, and so on. This chain leads back to a member that the returning one knows, even if all members were

@@ -2,8 +2,8 @@
 
 Addresses come from unauthenticated sources such as multicast, so both the table and each of its entries are bounded.
 
-A *round* is one pass through the addresses of a candidate. A *hint* is an address that discovery or a peer has
-reported. A dial is *crossed* if another connection between the same two nodes has won (``dialer.py``).
+A round is one pass through the addresses of a candidate. A hint is an address that discovery or a peer has
+reported. A dial is crossed if another connection between the same two nodes has won (``dialer.py``).
 """
 
 from __future__ import annotations
@@ -67,12 +67,12 @@ class Candidate(Struct, eq=False):
 
     @property
     def is_seed(self) -> bool:
-        """Whether it is an address that was given to join, and a node of the mesh has answered there."""
+        """Whether this is an address that was given to join, and a node of the mesh has answered there."""
         return self.node is None and self.is_lasting and self.resolved is not None
 
     @property
     def is_mere_hint(self) -> bool:
-        """Whether it is a known node to which neither the overlay nor a message needs a link."""
+        """Whether this is a known node to which neither the overlay nor a message needs a link."""
         return self.node is not None and not (self.is_wanted or self.is_demanded)
 
     def add(self, addresses: tuple[str, ...]) -> list[str]:

@@ -1,11 +1,11 @@
 """Tries the addresses of a node in parallel, because a host often has several and only some are reachable.
 
-A *round* goes through a candidate's addresses until one gives a link or all have failed. As in Happy Eyeballs
+A round goes through a candidate's addresses until one gives a link or all have failed. As in Happy Eyeballs
 (RFC 8305), the attempts start a short time apart. A dead address thus delays the others by that time, and not by its
 whole timeout.
 
-A candidate is *wanted* if the overlay asks for a link to it. The attempts for all other candidates count as *hinted*. A
-*mere hint* is a known node to which no message needs a link either, so its round may be postponed.
+A candidate is wanted if the overlay asks for a link to it. The attempts for all other candidates count as hinted. A
+known node is a speculative candidate if no message needs a link to it either, so its round may be postponed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class DialAttempt:
 
     @property
     def is_progressing(self) -> bool:
-        """Whether it waits for a process, and not for a host that may be unreachable."""
+        """Whether the attempt waits for a process, and not for a host that may be unreachable."""
         record = self.round.candidate.addresses.get(self.address)
         if record is None or record.is_failed:
             return False  # a frozen process accepts connections too, so an address gets this credit only once
@@ -120,7 +120,7 @@ class DialRounds:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether a round for a mere hint would have to queue."""
+        """Whether a round for a speculative candidate would have to queue."""
         return self.dials >= self._dials_max or self._hinted_dials >= self._hinted_max
 
     def count_progressing(self) -> int:
@@ -128,7 +128,7 @@ class DialRounds:
         return sum(round.is_progressing for round in self._rounds.values())
 
     def shed_hints(self, keep: int) -> list[Candidate]:
-        """Cancel the rounds for mere hints, except for the first ``keep``, and return their candidates."""
+        """Cancel the rounds for speculative candidates, except for the first ``keep``, and return their candidates."""
         hinted = [round for round in self._rounds.values() if round.candidate.is_mere_hint]
         # A candidate is deferred only once, so a steady stream of hints cannot starve it.
         surplus = [round for round in hinted[keep:] if not (round.candidate.was_deferred or round.is_committed)]

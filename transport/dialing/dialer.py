@@ -6,7 +6,7 @@ commit in the ``handshake``, so it decides, by these rules:
 1. While both dial, the connection from the smaller key wins. That node refuses the other one as "crossed".
 2. A new connection replaces the present link if it comes from the node that dialed that link, from a peer that has
    restarted, or from the smaller key. So a half-open link does not lock its peer out.
-3. A node that was refused as "crossed", and still has no link a moment later, dials again and *insists*. That also
+3. A node that was refused as "crossed", and still has no link a moment later, dials again and insists. That also
    replaces the link.
 
 ``candidates`` holds the addresses, ``reconnect`` decides when to dial them, and ``dial_attempts`` does so.
@@ -341,7 +341,7 @@ class Dialer:
             self._schedule.start(candidate)
 
     def deny(self, members: set[NodeId]) -> None:
-        """Block exactly these members silently, as if the network were cut. This is for tests of partitions."""
+        """Block exactly these members silently, as if the network were partitioned. This is for tests."""
         lifted = self._denied - members
         self._denied = frozenset(members)
         for member in sorted(members):

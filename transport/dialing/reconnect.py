@@ -1,14 +1,14 @@
-"""Decides when each candidate is dialed.
+"""Schedules the dials and redials of each known node or address (a candidate), with back-off and jitter.
 
 A new or returning node should be dialed at once. But neither a dead address nor a burst of hints, as at the start of a
 large mesh, may cause a storm of connections.
 
-A *hint* is a report of the addresses at which a node may be reached. A candidate is a *mere hint* if its id is known,
-but neither the overlay nor a message needs a link to it. Its dial can therefore wait.
+A hint is a report of the addresses at which a node may be reached. A candidate is speculative if its id is known, but
+neither the overlay nor a message needs a link to it. Its dial can therefore wait.
 
-One link is enough for a node to learn all members, and for them to learn of it. So the mere hints of LAN discovery are
-dialed sparingly from both sides: a new node dials a few members at a time, and the members of a large mesh wait for a
-random time before they dial it. Most of these hints have become redundant when their turn comes.
+One link is enough for a node to learn all members, and for them to learn of it. So such candidates from LAN discovery
+are dialed sparingly from both sides: a new node dials a few members at a time, and the members of a large mesh wait for
+a random time before they dial it. Most of these hints have become redundant when their turn comes.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from ..upkeep import UpkeepCall
 from .candidates import Candidate, CandidateTable, Key
 from .dial_attempts import DialRounds
 
-# The delay of a mere hint while all dial slots are busy. When a large mesh starts, most of the hinted nodes are known
-# members by then, and need no dial.
+# The delay of a speculative dial while all dial slots are busy. When a large mesh starts, most of the hinted nodes are
+# known members by then, and need no dial.
 CROWD_NS = 50 * MILLISECOND
 SERVED_NS = 2 * SECOND  # how often it is checked that the member at a given address is still present
 LIVE = ("scout", "mdns")  # sources whose hints show that the node is running right now
@@ -49,7 +49,7 @@ class DialSchedule:
         self._is_denied = is_denied
         self._is_redundant = is_redundant  # whether a candidate is not worth a dial at present
         self._is_closed = False
-        self._crowd_until = 0  # mere hints that arrive before this time are deferred
+        self._crowd_until = 0  # speculative dials before this time are deferred
         self._spread_ns = spread_ns  # see ``Dialer``
         self._waiting: dict[Candidate, None] = {}  # discovered nodes that wait for the dials in progress, oldest first
         self._waiting_timer: Timer | None = None

@@ -1,4 +1,4 @@
-"""The decisions of LAN discovery: when to ask, whom to answer. Pure code.
+"""The state machine of multicast discovery: when to send a query, and which queries to answer. It does no I/O.
 
 A node multicasts a query with the tag of its mesh, and the members answer by unicast. So two nodes know each other
 after one round trip. Zenoh works similarly and was measured at 3 to 15 ms, whereas mDNS needs up to 1.2 s.

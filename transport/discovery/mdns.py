@@ -49,7 +49,6 @@ class MulticastDns:
         self._errors: list[str] = []  # from the last reading of the interfaces
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
-        """Start the background task."""
         self._on_hint = on_hint
         self._is_awaited = not announcement.loopback_only
         self._task = self._env.spawn(self._run(announcement), "mdns")

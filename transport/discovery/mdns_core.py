@@ -1,4 +1,4 @@
-"""The decisions of mDNS on one interface: when to ask, and when to announce (RFC 6762). Pure code.
+"""The state machine of mDNS on one interface: when to query, and when to announce (RFC 6762). It does no I/O.
 
 A node's records are few, so it always sends all of them, and an answer is the same as an announcement.
 
@@ -29,7 +29,7 @@ ANNOUNCE_NS = 500 * MILLISECOND  # by then a new node knows whether its mesh is 
 SILENT_NS = 5 * SECOND  # between a silent node's checks whether the mesh has shrunk
 ANNOUNCEMENTS = 2  # without a question (section 8.3)
 # Every node reads every answer. So in a large mesh, a node sends a burst of answers, and then one in this time on
-# average. All voices together still answer as often as a new node probes.
+# average. All responders together still answer as often as a new node probes.
 PACE_NS = VOICES * PROBE_NS
 BURST = 2 * PROBES
 REREAD_NS = 30 * SECOND  # guess: for this long, a node of a large mesh skips the repeats of an answer
@@ -38,7 +38,7 @@ KNOWN_MAX = 24  # names in a question, which then fits in one datagram
 
 
 class MdnsMessage(enum.Enum):
-    """What to multicast."""
+    """The kinds of message that a node multicasts."""
 
     PROBE = "probe"  # a question that also proposes this node's name
     QUESTION = "question"  # with the names in ``known``
@@ -155,7 +155,7 @@ class MdnsCore:
         self.is_announced = True
         self._announced_at = now
         if self._is_large():
-            # The jitter spreads the answers of the voices, which would otherwise all pause together.
+            # The jitter spreads the answers of the responders, which would otherwise all pause together.
             self._paced_until = max(self._paced_until, now) + self._rng.randint(PACE_NS // 2, 3 * PACE_NS // 2)
         self._announcements_left = max(0, self._announcements_left - 1)
         self._announce_at = now + REPEAT_NS if self._announcements_left else None

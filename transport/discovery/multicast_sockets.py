@@ -1,7 +1,7 @@
 """The UDP sockets of multicast discovery, two for each IP version.
 
-The *multicast* socket receives queries. All nodes of a host share its port, so it cannot receive an answer that is
-meant for one of them. The *unicast* socket has a port of its own. It sends queries and answers, and receives answers.
+The multicast socket receives queries. All nodes of a host share its port, so it cannot receive an answer that is
+meant for one of them. The unicast socket has a port of its own. It sends queries and answers, and receives answers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""All that links need of aiohttp beyond its documented interface.
+"""Isolates all uses of aiohttp's private API.
 
 ``pyproject.toml`` limits aiohttp to the versions with which this file was tested. Compare it with aiohttp's source
 before you raise that limit.

@@ -1,4 +1,4 @@
-"""One open WebSocket connection. ``websocket.py`` opens and accepts them.
+"""One open WebSocket as a raw connection (``Conduit``) for a link. ``websocket.py`` opens and accepts them.
 
 aiohttp parses and frames all messages. The conduit stands between it and the socket, as the socket's protocol, because
 a link must know two things that aiohttp does not report: that a part of a message has arrived, and that the socket
@@ -83,7 +83,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
 
     @property
     def is_closing(self) -> bool:
-        """Whether its owner has closed it."""
+        """Whether the owner has closed the connection."""
         return self._reason is not None
 
     @property
@@ -109,7 +109,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
             self._close_timer = self._loop.call_later(patience_s, self.abort, reason)
 
     def abort(self, reason: str) -> None:
-        """End it now, and lose what is queued. ``on_close`` still follows."""
+        """End the connection now, and lose what is queued. ``on_close`` still follows."""
         self._reason = reason
         self._end(reason)
 
@@ -239,5 +239,5 @@ class WebSocketConduit(asyncio.BufferedProtocol):
 
 
 def printable(text: str) -> str:
-    """Return the text of a stranger, shortened and without control characters."""
+    """Return an unauthenticated peer's text, shortened and without control characters."""
     return "".join(char if char.isprintable() else "?" for char in text[:120])

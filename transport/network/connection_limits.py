@@ -1,7 +1,7 @@
 """Limits incoming connections until they are WebSockets, because any host can open sockets as fast as it likes.
 
-A connection passes two stages. Until its whole ClientHello has arrived it is *silent*, and costs only a descriptor.
-Then it is *upgrading*, through TLS and HTTP, for which Python takes 300 to 700 kB. It is closed unless it finishes
+A connection passes two stages. Until its whole ClientHello has arrived it is silent, and costs only a descriptor.
+Then it is upgrading, through TLS and HTTP, for which Python takes 300 to 700 kB. It is closed unless it finishes
 both within ``UPGRADE_S``. That limit grows for a host whose upgrade has begun and timed out, and while the
 event loop is late.
 

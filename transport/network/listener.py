@@ -38,7 +38,7 @@ _EVERYWHERE = {"0.0.0.0": 4, "::": 6}  # the IP version of each wildcard address
 
 
 class WebSocketListener:
-    """Listens at one port, on one address or on all. Closing it leaves the accepted conduits open."""
+    """Listens at one port, on one address or on all. Closing it leaves the accepted connections open."""
 
     def __init__(
         self, listeners: list[socket.socket], context: ssl.SSLContext, binding: bytes, *, interfaces: Interfaces,

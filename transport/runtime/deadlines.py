@@ -1,4 +1,4 @@
-"""One timer of the event loop for the deadlines of all requests and handlers.
+"""Shares one event loop timer among the timeouts of all requests and handlers.
 
 ``asyncio.timeout`` sets and cancels a timer for each block, although nearly all blocks end in time. Here a block only
 adds a row to a heap, and the timer is moved when a deadline is earlier than all others.
@@ -21,7 +21,7 @@ STALE_MIN = 128  # rows of ended blocks are removed when they outnumber the othe
 
 
 class Limit(Protocol):
-    """An open block. These are methods of ``asyncio.Timeout``."""
+    """A running timeout: the part of the interface of ``asyncio.Timeout`` that callers use."""
 
     def expired(self) -> bool: ...
 
@@ -39,7 +39,7 @@ def timeout_of(env: Env) -> Timeout:
 
 
 class Deadlines:
-    """The open blocks of one node, by their deadlines. It is used on one loop."""
+    """The running timeouts of one node, in a heap by deadline. It is used on one loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

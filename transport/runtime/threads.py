@@ -25,7 +25,6 @@ class WorkerThread:
         self._thread.start()
 
     def do(self, work: Callable[[], None]) -> None:
-        """Queue ``work``."""
         self._queue.put(work)
 
     def end(self, wait_s: float = 0.0) -> None:

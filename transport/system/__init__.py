@@ -1,4 +1,4 @@
-"""What differs between Linux, macOS and Windows. No other folder asks which system it runs on.
+"""The portability layer for Linux, macOS and Windows. No other folder checks which system it runs on.
 
 This folder imports nothing else of the project. This module has the clock, memory and threads of the process.
 """

@@ -1,4 +1,4 @@
-"""Runs a command, and ends it and all its descendants by a deadline that its parent keeps moving.
+"""The watchdog of a command: kills it and all its descendants at a deadline, which the parent keeps extending.
 
 It is a process of its own, so the deadline also holds if the parent is killed or frozen. It imports only the standard
 library, and is started as ``python guard.py FD KILL_AT NOTICE_S COMMAND…``. FD is a socket; each line is a message:

@@ -1,4 +1,4 @@
-"""Starts a ``guard``, and receives the signals that are meant for its command. This works only on Unix."""
+"""Starts the watchdog process (``guard.py``), and receives the signals for its command. This works only on Unix."""
 
 from __future__ import annotations
 

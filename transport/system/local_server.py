@@ -25,7 +25,7 @@ async def serve_locally(listening: socket.socket, token: bytes, handle: Handler,
 
 
 class _TokenCheck:
-    """Beyond ``waiting_max`` silent connections the oldest is closed, so other users cannot lock the owner out."""
+    """Checks clients' tokens. Beyond ``waiting_max`` idle ones the oldest is closed, so none locks the owner out."""
 
     def __init__(self, token: bytes, handle: Handler, waiting_max: int) -> None:
         self._token = token

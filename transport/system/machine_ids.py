@@ -1,4 +1,4 @@
-"""The ids by which the processes of one machine recognise it. They are confidential, so only a hash may leave it.
+"""Reads the system and hardware ids that identify this machine. They are confidential, so only a hash may be sent.
 
 The id of the system alone is not enough, since machines that were cloned from one image share it. Only ids that every
 user may read are used: with the others, a node of root and one of another user would seem to be on two machines.

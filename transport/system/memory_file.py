@@ -1,4 +1,4 @@
-"""Gives a path to bytes, for a library that loads keys from files only."""
+"""Exposes bytes as a temporary file, for a library that loads keys only from a path."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Options of sockets and names of interfaces, and remedies for asyncio's loop on Windows."""
+"""Portable socket options and interface names, and workarounds for asyncio's event loop on Windows."""
 
 from __future__ import annotations
 

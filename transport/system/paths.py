@@ -1,4 +1,4 @@
-"""The folder for a user's data, the names that a folder may have, and links."""
+"""Portable paths: the user's state directory, reserved file names, and symbolic links."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Detects when a program is ending, so that its nodes can save their last writes and stop.
 
 Other threads may still use a node after the main thread has ended. So the nodes run until each non-daemon thread has
-ended too, or is *watching*: it waits in an iterator that ends only with its node, and so would wait for ever. A thread
+ended too, or is watching: it waits in an iterator that ends only with its node, and so would wait for ever. A thread
 in any other wait counts as working, since its result may still come.
 
 After Ctrl-C, the threads get only the longest ``grace_s`` of the running nodes, and at least ``GRACE_S``. That lets

@@ -1,4 +1,4 @@
-"""The ways in which a system asks a process to stop."""
+"""Handles requests to stop the process: signals on Unix, and console events on Windows."""
 
 from __future__ import annotations
 

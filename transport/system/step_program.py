@@ -1,4 +1,4 @@
-"""The program that runs one try of a step with ``process=True``. It imports only what the step needs.
+"""The subprocess that runs one try of a task's step with ``process=True``. It imports only what the step needs.
 
 It reads a request from its standard input. It answers with an empty line when it has loaded the function, and then
 with the outcome. See ``step_process`` for the other end.

@@ -69,7 +69,7 @@ class LoopThread:
 
     @property
     def has_ended(self) -> bool:
-        """Whether it accepts no more work."""
+        """Whether the thread accepts no more work."""
         return self._is_closing or self._loop.is_closed()
 
     @property
@@ -268,7 +268,7 @@ class SystemEnv:
         return function(*arguments) if size < HELPED_BYTES else self._worker_process.call(function, *arguments)
 
     def adapt_sql(self, connection: Any) -> None:
-        """SQLite already uses those of the system."""
+        """Do nothing: SQLite already uses the system's clock and random numbers."""
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
         """Start a background task. Its exception goes to the loop's exception handler, under ``name``."""

@@ -1,4 +1,4 @@
-"""The URL of a server. No error quotes it, since a malformed one may have its password anywhere."""
+"""Parses the URL of an external server. No error quotes it, since a malformed URL may have its password anywhere."""
 
 from __future__ import annotations
 

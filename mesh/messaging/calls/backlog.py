@@ -1,4 +1,4 @@
-"""The messages that wait because too many handlers are running.
+"""Queues the incoming messages that cannot start because too many handlers are running.
 
 They count against the same bytes as those being handled. A full backlog drops messages instead of slowing their link,
 which also carries replies: a handler that waits for one could then never end.
@@ -42,7 +42,7 @@ class Waiting(NamedTuple):
         return envelope is not None and envelope.priority == "high"
 
     def has_expired(self, sender: NodeId, now_ns: int) -> bool:
-        """Whether it has waited here for longer than its ``ttl``."""
+        """Whether the message has waited here for longer than its ``ttl``."""
         envelope = read_envelope(self.about, sender)
         if envelope is None or envelope.ttl_s is None:
             return False
@@ -50,7 +50,7 @@ class Waiting(NamedTuple):
 
 
 class Backlog:
-    """Each sender has an urgent and a normal queue. Senders take turns, so a flood of one delays the others little."""
+    """An urgent and a normal queue for each sender, served round-robin so that one sender cannot starve the others."""
 
     def __init__(self, capacity: Capacity) -> None:
         self._capacity = capacity

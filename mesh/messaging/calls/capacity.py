@@ -11,7 +11,7 @@ from mesh.transport.identity import NodeId
 
 
 class Capacity:
-    """Counts the runs of one kind. Several capacities may share ``held``, which limits their bytes."""
+    """Counts the running handlers of one kind. Several capacities may share ``held``, which limits their bytes."""
 
     __slots__ = ("_count_max", "_of_peer", "_of_peer_max", "count", "held")
 
@@ -23,22 +23,22 @@ class Capacity:
         self._of_peer: dict[NodeId, int] = {}
 
     def fill(self) -> tuple[int, int]:
-        """The number of runs, and its limit."""
+        """The number of running handlers, and its limit."""
         return self.count, self._count_max
 
     def peer_fill(self) -> tuple[int, int]:
-        """The most runs for one peer, and their limit."""
+        """The most running handlers for one peer, and their limit."""
         return max(self._of_peer.values(), default=0), self._of_peer_max
 
     def may_start(self, peer: NodeId) -> bool:
-        """Whether the numbers allow one more run for ``peer``."""
+        """Whether the limits allow one more handler for ``peer``."""
         return self.count < self._count_max and self._of_peer.get(peer, 0) < self._of_peer_max
 
     def is_exceeded(self, peer: NodeId) -> bool:
         return self.count > self._count_max or self._of_peer.get(peer, 0) > self._of_peer_max
 
     def take(self, peer: NodeId, size: int) -> None:
-        """Count a run with ``size`` bytes."""
+        """Count a handler whose message has ``size`` bytes."""
         self.count += 1
         self._of_peer[peer] = self._of_peer.get(peer, 0) + 1
         self.held.take(peer, size)

@@ -7,7 +7,7 @@ registered with another timeout. An exception ends only the handler that raised 
 When too many handlers of its kind run, a request is answered "busy", and a message waits (``backlog.py``).
 
 In this module, ``about`` is the encoded metadata of a message (``content/metadata.py``), and ``durable_id`` is the id
-of a durable message. A *slot* is an idempotency key together with its sender and handler. A request without a name is a
+of a durable message. A slot is an idempotency key together with its sender and handler. A request without a name is a
 message whose sender waits for an acknowledgement.
 """
 
@@ -160,7 +160,7 @@ class Handlers:
             self.unhandled += 1
             self._overflow.drop(sender)
         elif self._for_messages.may_start(sender):
-            # This overtakes no message: the backlog gets each place as soon as it is free.
+            # This overtakes no message: the backlog gets capacity as soon as it is free.
             if self._for_messages.held.has_space(sender, size):
                 self._start(self._for_messages, sender, None, partial(self._handle_at_once, sender, body, about), size)
             else:
@@ -172,7 +172,7 @@ class Handlers:
                 self._overflow.drop(sender)
 
     async def _handle_at_once(self, sender: NodeId, body: bytes, about: bytes) -> None:
-        """Handle a message that has not waited. It also takes the place of a request, whose callers rely on ``Busy``.
+        """Handle a message that has not waited. It also counts as a running request, whose callers rely on ``Busy``.
 
         Those from the backlog do not, or they would lock their sender's requests out for as long as it lasts.
         """

@@ -80,7 +80,7 @@ class IdempotencyTable:
     # -- under way ---------------------------------------------------------------------------------------------------
 
     def is_under_way(self, slot: Slot) -> bool:
-        """Whether ``begin`` was called for it, and ``end`` not yet."""
+        """Whether ``begin`` was called for the key, and ``end`` not yet."""
         return slot in self._waiting
 
     def begin(self, slot: Slot) -> None:

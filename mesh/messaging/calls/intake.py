@@ -9,7 +9,7 @@ from mesh.transport.identity import NodeId
 
 
 class Intake:
-    """Shared by requests and streams, whose callers can try another node. A refused message would be lost."""
+    """Refuses new requests and streams, whose callers can try another node. Messages pass, or they would be lost."""
 
     def __init__(self, me: NodeId, registry: Registry) -> None:
         self._me = me
@@ -17,7 +17,7 @@ class Intake:
         self.is_closed = False
 
     def refuses(self, sender: NodeId, name: str, about: bytes) -> bool:
-        """Running work may wait for the mesh's own calls, and for those that this node has caused, so they pass."""
+        """Whether to refuse a call. Running work may need internal calls and those caused here, so they pass."""
         if not self.is_closed or sender == self._me or name in self._registry.hooks.own:
             return False
         try:

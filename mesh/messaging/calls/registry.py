@@ -26,7 +26,7 @@ log = logging.getLogger("gossamer")
 
 
 class Registry:
-    """``by_name`` has one handler for each request name. All handlers in ``on_message`` receive each message.
+    """Holds one handler for each request name (``by_name``), and the handlers that receive every message.
 
     Removing a handler does not cancel its running calls. Any thread may register and remove handlers.
     """

@@ -26,7 +26,7 @@ from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 from mesh.transport.runtime.deadlines import timeout_of
 
-# The *budget* of a request is its timeout as it is sent to the handler. A request without a timeout gets this one.
+# The budget of a request is its timeout as it is sent to the handler. A request without a timeout gets this one.
 BUDGET_MS_MAX = 7 * 24 * 3600 * 1000
 PRIORITIES = ("high", "normal", "low")
 Priority = Literal["high", "normal", "low"]

@@ -318,6 +318,5 @@ class StreamReaders:
                 reader.finish(AnswerLost(peer, reader.name))
 
     def close(self) -> None:
-        """Fail all streams."""
         for reader in self._reading.values():
             reader.finish(AnswerLost(reader.peer, reader.name))

@@ -1,6 +1,6 @@
 """Sends a stream: runs the async generator, and pauses it while the reader is slow.
 
-``stream_reader.py`` describes the protocol. A *feed* is the sending end of one stream. An *offer* is the streamed body
+``stream_reader.py`` describes the protocol. A feed is the sending end of one stream. An offer is the streamed body
 of one of this node's own requests, which the handler's node opens like any other stream. The body ``0xc0`` is None in
 MessagePack.
 """
@@ -343,7 +343,6 @@ class StreamSenders:
         self._is_stopping = True
 
     def close(self) -> None:
-        """Close all generators."""
         for key, feed in list(self._feeds.items()):
             self._count_interrupted(feed)
             self._cancel(key)

@@ -1,10 +1,10 @@
-"""Begins the handlers of each sender in order, and gives the event loop turns between them.
+"""Starts the handlers of each sender in order, and yields to the event loop between time slices.
 
 asyncio runs all tasks that are ready before it reads a socket again. Hundreds of handlers that each block briefly would
 thus keep the node silent until its links time out. So handlers begin only for a slice of time, and the others wait.
 
-A request must not pass the messages that wait only for this reason, since its caller may ask for their effects. It does
-pass those that wait in the backlog while all their places are taken by handlers that have begun.
+A request must not overtake the messages that wait only for this reason, since its caller may ask for their effects. It
+does overtake those that wait in the backlog because the limit of running handlers is reached.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Rank: TypeAlias = tuple[int, int]
 
 
 class Turns:
-    """The handlers that have a task, and have not begun. ``held`` has the bytes of each sender's messages."""
+    """Queues the handlers that have a task but have not started. ``held`` has the bytes of each sender's messages."""
 
     def __init__(self, env: Env, held: Shares) -> None:
         self._env = env
@@ -34,7 +34,7 @@ class Turns:
         self._is_wake_scheduled = False
 
     def add(self, sender: NodeId, rank: Rank) -> None:
-        """Line up a handler that has a task, unless it is in its line already."""
+        """Queue a handler that has a task, unless it is queued already."""
         line = self._lines.get(sender)
         if line is None:
             self._lines[sender] = [rank]
@@ -44,7 +44,7 @@ class Turns:
             line.insert(at, rank)
 
     def remove(self, sender: NodeId, rank: Rank) -> None:
-        """Take a handler out of its line, if it is there."""
+        """Remove a handler from its sender's queue, if it is there."""
         line = self._lines.pop(sender, [])
         if rank in line:
             line.remove(rank)
@@ -69,7 +69,7 @@ class Turns:
         return True
 
     def _may_read_more(self, sender: NodeId) -> bool:
-        """A loop without turns slows the sender down, which is better than to fill its backlog and drop messages."""
+        """Whether to yield. Not yielding slows the sender, which is better than overflowing its backlog."""
         return self._held.of(sender) < self._held.share(sender) // 2
 
     async def wait(self, sender: NodeId, rank: Rank) -> None:

@@ -1,10 +1,10 @@
-"""Checks rights in a mesh by invitation, and reports what it denies.
+"""Authorizes the actions of callers in an invitation-only mesh, and reports the denials.
 
 The receiver's check is the one that protects. A node also checks its own calls, so that they fail at once.
 
-``mesh/trust/policy.py`` defines the right, or ``Need``, that each action requires. A caller's ``Standing`` is the name
-and role of its invitation. A node is *shut out* if members refuse it as revoked, whether or not it has received the
-revocation itself.
+``mesh/trust/policy.py`` defines the right, or ``Need``, that each action requires. An ``Invitee`` has the name and role
+of a caller. A node is presumed revoked if members refuse it as revoked, whether or not it has received the revocation
+itself.
 """
 
 from __future__ import annotations
@@ -68,15 +68,15 @@ class Guard:
 
     @property
     def is_out(self) -> bool:
-        """Whether this node holds its own revocation, or is shut out."""
+        """Whether this node holds its own revocation, or is presumed revoked."""
         return self._is_shut_out or self._trust.is_revoked(self.me)
 
     def member_denial(self, action: str) -> AccessDenied | None:
-        """Return the error for ``action`` if this node is revoked or shut out."""
+        """Return the error for ``action`` if this node is revoked or presumed revoked."""
         return AccessDenied(self._trust.standings[self.me].name, action, SHUT_OUT) if self.is_out else None
 
     def require_member(self, action: str) -> None:
-        """Raise ``AccessDenied`` if this node is revoked or shut out."""
+        """Raise ``AccessDenied`` if this node is revoked or presumed revoked."""
         if denial := self.member_denial(action):
             raise denial
 

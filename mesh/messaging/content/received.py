@@ -106,7 +106,7 @@ class Forwarded:
 
 @dataclass(frozen=True, slots=True)
 class Declined:
-    """What a handler returns if it has done nothing. The caller gets ``answer``, which is not stored under a key."""
+    """The result of a handler that has done nothing. The caller gets ``answer``, which is not stored under a key."""
 
     answer: Any
 

@@ -1,4 +1,4 @@
-"""The spans that have ended on one node, encoded and in chunks.
+"""A bounded buffer of a node's finished tracing spans, which stores them encoded and in chunks.
 
 Thousands of small objects that live for some seconds would scatter the heap, which slows every request by a fifth.
 """

@@ -1,4 +1,4 @@
-"""Spans: the timed pieces of work of one node, of which it keeps the latest in memory.
+"""Distributed tracing: records the spans of one node, and keeps the latest in memory.
 
 Spans add a sixth to the CPU time of an empty call. So a busy node records only some calls (``wants_call``), and
 names and attributes are put together when a span is read.
@@ -60,7 +60,7 @@ class Parent(NamedTuple):
 
 
 class Exporter(Protocol):
-    """Passes spans on while they run. Its methods do not raise or wait."""
+    """Receives each span as it begins and ends, to export it. Its methods do not raise or wait."""
 
     def begin(self, span: Span, *, is_active: bool) -> Any:
         """May set ``flags`` and ``state`` of the span. Returns what ``end`` receives."""
@@ -137,7 +137,7 @@ class Span(msgspec.Struct, eq=False):
         self.attributes = {**(self.attributes or {}), name: value}
 
     def fail(self, error: BaseException) -> None:
-        """Record why it ends. A cancellation is not an error."""
+        """Record why the span ends. A cancellation is not an error."""
         if isinstance(error, CANCELLED):
             self.note("gossamer.cancelled", True)
             return
@@ -169,7 +169,7 @@ ACTIVE: ContextVar[Span | None] = ContextVar("gossamer.span", default=None)
 
 
 class Spans:
-    """The spans of one run of a node: those that are ``open``, and the latest that have ``ended``."""
+    """Records the spans of a running node: those that are ``open``, and the latest that have ``ended``."""
 
     def __init__(self, mono: Callable[[], int], now: Callable[[], int], rng: Random, bytes_max: int) -> None:
         self.mono = mono

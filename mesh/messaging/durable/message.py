@@ -61,7 +61,7 @@ class DurableMessage(msgspec.Struct, array_like=True):
 
     @property
     def key(self) -> bytes:
-        """Its key in the outbox. The messages to one receiver are adjacent, and in order."""
+        """The message's key in the outbox. The messages to one receiver are adjacent, and in order."""
         return self.to + number_bytes(self.position)
 
     @property

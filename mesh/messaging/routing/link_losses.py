@@ -1,4 +1,4 @@
-"""Reports the plain messages that were in flight when their link ended.
+"""Reports the unacknowledged messages of ``node.send`` that were in flight when their link closed.
 
 Both ends count the messages of a link. A node that stops sends its count last, so the sender knows how many are lost.
 After any other end, the sender knows only that some may be.
@@ -28,7 +28,7 @@ log = escaping_logger("gossamer.node")
 
 
 class LinkLosses:
-    """The counts of each peer's present link."""
+    """Counts the messages that are sent and received on each peer's current link."""
 
     def __init__(self, links: Mapping[NodeId, EstablishedLink], drop: Drops, name_of: Callable[[NodeId], str]) -> None:
         self._links = links

@@ -1,4 +1,4 @@
-"""Keeps plain messages in order while their path changes: from one relay to another, or from relays to a link.
+"""Keeps the messages of ``node.send`` in order when their route changes to another relay, or to a direct link.
 
 A link keeps the order by itself, so numbering starts only when a message is relayed. The receiver waits briefly for a
 missing number, longer if much data was in flight, and then continues without it.

@@ -11,7 +11,7 @@ who later gets a node's key can read recorded messages.
 Delivery is at most once. A relay with a full lane or no route drops the message and counts it. Relays never wait, so
 they cannot deadlock. ``retransmission`` repairs the losses.
 
-A *run* is the time from a node's start to its stop. It is identified by the incarnation with which the node started.
+A run is the time from a node's start to its stop. It is identified by the incarnation with which the node started.
 A message names the run of its receiver, so that a restarted node does not handle it a second time. The run is also the
 end of the nonce, where a relay cannot change it.
 """

@@ -6,7 +6,7 @@ attempt that arrives first. A receiver that has restarted does not know what it 
 
 While a request is open, each end lists it in its polls. If the other end no longer knows it, the request is ended.
 
-A poll is an ``ArrivalsAsk``. A *plain* message is a ``Send``, which gets no reply. The *window* limits the
+A poll is an ``ArrivalsAsk``. A plain message is a ``Send``, which gets no reply. The window limits the
 unconfirmed bytes for each receiver and priority. A priority, or ``way``, is a lane together with the flag ``urgent``.
 """
 

@@ -1,6 +1,6 @@
-"""Keeps the direct frames of other publishers, and supplies them when their publisher is offline or has restarted.
+"""Keeps copies of topic frames that bypass the broadcast, and serves them if their publisher is offline or restarted.
 
-A *direct* frame is sent only to its subscribers and to one neighbour of its publisher, so the overlay cannot repair its
+A direct frame is sent only to its subscribers and to one neighbour of its publisher, so the overlay cannot repair its
 loss. Each member with copies therefore takes the publisher's part in the exchange of ``direct_sender.py``. It repeats
 its offer until every online subscriber has answered that it needs none of them.
 """
@@ -37,7 +37,7 @@ class _Copy:
         return topics_in(parse(self.raw))
 
     def matches(self, wants: list[tuple[Pattern, int]]) -> bool:
-        """Whether it matches a subscription that was open when it arrived. ``wants`` has each pattern and its start."""
+        """Whether this matches a subscription that was open when it arrived. ``wants`` has patterns with starts."""
         return any(since <= self.received_at and any(map(pattern.matches, self.topics)) for pattern, since in wants)
 
 

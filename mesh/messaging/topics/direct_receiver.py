@@ -1,10 +1,10 @@
-"""The subscriber's side of ``direct_sender.py``: answers offers, and skips or counts what it will not get.
+"""Receives the topic frames that a publisher sends directly (``direct_sender.py``), and repairs or counts the gaps.
 
-A *direct* frame goes from its publisher to the subscribers, and bypasses the overlay. Two other members may send one
-too. A *supplier* has kept copies for a publisher that has stopped (``copies.py``). A *witness* is another subscriber,
-which sends its last frame so that the two notice if the publisher has signed different versions of its log (a *fork*).
+A direct frame goes from its publisher to the subscribers, and bypasses the overlay. Two other members may send one
+too. A supplier has kept copies for a publisher that has stopped (``copies.py``). A witness is another subscriber,
+which sends its last frame so that the two notice if the publisher has signed different versions of its log (a fork).
 
-A publisher that cannot reach a subscriber notes the *outstanding* sequences in the directory, which all members
+A publisher that cannot reach a subscriber notes the outstanding sequences in the directory, which all members
 replicate. So the subscriber can count these messages as missed even if it never reaches the publisher again.
 """
 

@@ -1,4 +1,4 @@
-"""Sends a publisher's frames to its subscribers alone, while they are few and all of them answer.
+"""Unicasts topic frames to their subscribers instead of broadcasting them, while these are few and all answer.
 
     publisher                     subscriber
     TopicOffer   ───────────▶     I have published up to here
@@ -6,14 +6,14 @@
     TopicResume  ───────────▶     skip this much, count that much as lost; frames follow, and new ones as they come
 
 The offer is repeated until it is acknowledged. So a subscription counts from when it was opened, however late the
-publisher learns of it. One neighbour gets a copy of each such *direct* frame, so that the frame outlasts its
+publisher learns of it. One neighbour gets a copy of each such direct frame, so that the frame outlasts its
 publisher (``copies.py``).
 
 If the mesh is small, or the subscribers are many, or one of them is silent or has recently gone offline, a frame goes
 to all members over the overlay instead. A subscriber can then fetch it from its own neighbours.
 
-A segment is a series of consecutive direct frames, and is *open* until a frame goes to the overlay (``segments.py``). A
-*follower* is a subscriber for which this node has recently had a message. All topics share one log, so a follower gets
+A segment is a series of consecutive direct frames, and is open until a frame goes to the overlay (``segments.py``). A
+follower is a subscriber for which this node has recently had a message. All topics share one log, so a follower gets
 every direct frame, whatever its topic.
 """
 
@@ -54,7 +54,7 @@ STOP_POLL_S = 0.02
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach:
-    """What direct topics need of their node."""
+    """The parts of a node that direct delivery uses to find and reach subscribers."""
 
     table: MemberTable
     directory: Directory
@@ -332,7 +332,7 @@ class DirectSender:
             self._leave_copies(min(follower.acknowledged for follower in behind))
 
     def _leave_copies(self, after: int) -> None:
-        """Send the unacknowledged frames to all neighbours. The one with the copies may be cut off too."""
+        """Send the unacknowledged frames to all neighbours. The one with the copies may be unreachable too."""
         _, frames, _ = self._window.after(self._logs.own.slot, after, BATCH_BYTES)
         for raw in frames:
             for neighbour in self._neighbours() if parse(raw).hlc & DIRECT else ():

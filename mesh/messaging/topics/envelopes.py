@@ -1,7 +1,7 @@
 """Encrypts messages on the topics of private namespaces, which any member may relay.
 
-A message is encrypted together with its topic. The resulting *envelope* is published on the topic ``NAMESPACE.sealed``,
-which is called its *cover*.
+A message is encrypted together with its topic. The resulting envelope is published on the topic ``NAMESPACE.sealed``,
+which is called its cover.
 
 A publisher encrypts with a random key for each namespace, and draws a new one when the members that may read the
 namespace change. Each envelope carries that key once for each of them, encrypted with the Diffie-Hellman key of the

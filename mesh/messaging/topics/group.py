@@ -31,7 +31,7 @@ class Groups:
 
     This node belongs to a group while it has a reader of it, or from ``join`` to ``leave``. The first online member
     removes the ids that will not return, since a node without a disk has a new id after each start. A node that was
-    removed while it was only cut off adds itself again.
+    removed while it was only partitioned adds itself again.
     """
 
     def __init__(self, env: Env, me: NodeId, spaces: Spaces, *, is_present: Callable[[NodeId], bool]) -> None:

@@ -1,4 +1,4 @@
-"""Direct segments: the parts of a publisher's log that went to its subscribers only, and not to the overlay.
+"""Tracks direct segments: the ranges of a topic log that were sent only to subscribers, and not broadcast.
 
 A publisher has one log, so its messages keep their order whichever way they travel. The members that did not get a
 segment see it as a gap in that log. So the first frame after a segment carries a ``SegmentSummary``, with which a
@@ -71,7 +71,7 @@ def with_summary(item: bytes, summary: SegmentSummary) -> bytes:
 
 
 def first_item(frame: SignedFrame) -> tuple[str, SegmentSummary | None]:
-    """The topic of its first message, and its summary. Neither, if it is not well formed."""
+    """The topic of the frame's first message, and its summary. Neither, if it is not well formed."""
     try:
         item = _items(frame.body)[0]
     except (msgspec.MsgspecError, ValueError, IndexError, RecursionError):
@@ -93,7 +93,7 @@ class _Use(NamedTuple):
 
 
 class DirectSegments:
-    """What a publisher remembers of its direct segments, to say which messages a subscriber can skip."""
+    """A publisher's index of its direct segments, which shows the messages that a subscriber can skip."""
 
     def __init__(self) -> None:
         self._segments: deque[tuple[int, int]] = deque(maxlen=SEGMENTS_MAX)  # the sequence before each, and its last

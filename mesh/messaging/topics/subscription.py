@@ -306,7 +306,7 @@ class Subscription:
 
 
 class _Batches(AsyncIterator[list[TopicMessage]]):
-    """Unlike a generator, this can still be read after a timeout has cancelled one read."""
+    """The iterator of ``batches()``. Unlike a generator, it stays usable after a timeout has cancelled one read."""
 
     _ends_with_node = True  # also in the blocking form
 

@@ -1,7 +1,7 @@
-"""Orders the logs of one publisher: a new log waits while an earlier one is known to be incomplete.
+"""Keeps a publisher's topic messages in order across its restarts: a new log waits while an earlier one has gaps.
 
 A publisher begins a new log at each start. Without this wait, its new messages could overtake those from before the
-restart. A log id begins with the number of that start, or *run*. An id without such a number is random, and counts as
+restart. A log id begins with the number of that start, or run. An id without such a number is random, and counts as
 run 0.
 """
 

@@ -14,7 +14,7 @@ have to be remembered.
 
 A ``Slot`` identifies a log. Its ``head`` is the position up to which this node has delivered or skipped its messages.
 Its ``shared`` head is the one that neighbours see, and does not advance for direct frames. After a skip, the hash of a
-head is unknown, and ``GENESIS`` stands for it. A log has *forked* if its publisher has signed two versions of it.
+head is unknown, and ``GENESIS`` stands for it. A log has forked if its publisher has signed two versions of it.
 """
 
 from __future__ import annotations
@@ -561,7 +561,7 @@ class Topics:
         """
         age = self._age
         if news := [*filter(self._on_evicted, message.evicted[-ENDS_SENT_MAX:])]:
-            for outlet in self._outlets():  # they may have been cut off together with this node
+            for outlet in self._outlets():  # they may have been partitioned together with this node
                 if outlet.peer != peer:
                     self._send(outlet.peer, Past([], news))
         if age >= JOINING_NS:

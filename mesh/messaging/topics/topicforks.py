@@ -1,4 +1,4 @@
-"""Detects a publisher that has signed two versions of its log, and notifies the other members.
+"""Detects equivocation (a publisher has signed two versions of its topic log), and notifies the other members.
 
 If a publisher sends different frames to different neighbours, none of them can see that alone. So each node compares
 the heads that its neighbours announce with its own, and fetches their frames if they differ. Two conflicting frames are

@@ -1,7 +1,7 @@
 """Tracks how far each publisher's log was received, which identifies repeated and missing messages.
 
-A new node should receive what was published since it joined. So it needs the head that each log had at that time, and
-a log remembers its recent heads in a few marks. Only durations are sent, so no clocks are compared.
+A new node should receive what was published since it joined. So it needs the head that each log had at that time, and a
+log keeps a few timestamped samples of its recent heads. Only durations are sent, so no clocks are compared.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from mesh.transport.identity import LOG_BYTES, NodeId
 TOPICS = TRANSIENT + "topics"
 # A node counts as new for this time after its first link. It skips older messages without counting them as missed.
 JOINING_NS = 2 * SECOND
-# A log id begins with the number of its publisher's start, or *run*. The rest is random, since a node that is restored
+# A log id begins with the number of its publisher's start, or run. The rest is random, since a node that is restored
 # from a backup repeats numbers.
 RUN_BYTES = 4
 RUNS_MAX = 1 << 24  # a higher number is taken for a random id

@@ -12,7 +12,7 @@ from .windows import WindowsLogin
 
 
 def installer(folder: Path) -> Installer:
-    """That of this system. ``folder`` is for files that the system has no place for."""
+    """Return this system's installer. ``folder`` is for files that have no standard location."""
     if sys.platform == "win32":
         return WindowsLogin(folder)
     elif sys.platform == "darwin":

@@ -1,4 +1,4 @@
-"""What the installers of all systems share."""
+"""The interface and the helpers that the service installers for systemd, launchd and Windows share."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Service:
 
 
 class Installer(Protocol):
-    """The caller writes and removes ``file``. All methods raise ``ServiceFailed``."""
+    """Installs a service on one system. The caller writes and removes ``file``. All methods raise ``ServiceFailed``."""
 
     file: Path
     starts_at: str  # "boot" or "login"

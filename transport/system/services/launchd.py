@@ -17,7 +17,7 @@ UNLOAD_S = 10.0  # guess: `bootout` can return before the job is removed
 
 
 class Launchd:
-    """See ``Installer``."""
+    """The ``Installer`` for macOS."""
 
     starts_at = "login"
     stops_node = True

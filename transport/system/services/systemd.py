@@ -46,7 +46,7 @@ WantedBy=default.target"""
 
 
 class Systemd:
-    """See ``Installer``."""
+    """The ``Installer`` for Linux."""
 
     starts_at = "boot"
     log = "journalctl --user-unit gossamer"

@@ -41,7 +41,7 @@ with open({{log!a}}, "w") as log:
 
 
 class WindowsLogin:
-    """See ``Installer``."""
+    """The ``Installer`` for Windows."""
 
     starts_at = "login"
     stops_node = False
