@@ -341,12 +341,12 @@ class World(TimeControl, Trouble, Generic[P]):
         def cut(keys: Any) -> Any:
             positions = {}
             for member in self.nodes:
-                if member.answers and getattr(member.node, "id", None) in trust.standings:
+                if member.answers and getattr(member.node, "id", None) in trust.invitees:
                     positions[member.inside.identity.id] = limited_positions(member, keys)
             return spaces.cuts.of_keys(keys, positions)
 
-        called = [member.id for member in at.node.members() if member.name == name and member.id in trust.standings]
-        replicas = [key for key in called if trust.standings[key].is_replica and not trust.keys(name)]
+        called = [member.id for member in at.node.members() if member.name == name and member.id in trust.invitees]
+        replicas = [key for key in called if trust.invitees[key].is_replica and not trust.keys(name)]
         for member in replicas or [name]:
             self._publish(at, partial(self.admin.revoke, member, trust, self._now_ms, cut))
 

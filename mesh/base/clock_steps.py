@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 STEP_MS = 2000  # a smaller change is drift, or the delay of a message
-ERAS_MAX = 16  # of this run, and of all earlier runs; the oldest are forgotten
+PERIODS_MAX = 16  # of this run, and of all earlier runs; the oldest are forgotten
 PINS_MAX = 1024  # further durations are not pinned, and may end late
 UNSET_BEFORE_MS = 1_577_836_800_000  # 2020; machines without a clock chip start in 1970, 2000 or the year of their make
 
@@ -20,7 +20,7 @@ def is_unset(wall_ms: int) -> bool:
     return wall_ms < UNSET_BEFORE_MS
 
 
-class Era(Struct, array_like=True):
+class Period(Struct, array_like=True):
     """The clock showed the times from ``first_ms`` to ``last_ms``, and was set forward by ``shift_ms`` since."""
 
     first_ms: int
@@ -35,7 +35,7 @@ class ClockHistory(Struct, array_like=True):
     ``pins`` has the shifts that were already found, by the names of their durations.
     """
 
-    eras: list[Era] = []
+    eras: list[Period] = []
     pins: dict[str, int] = {}
     was_wrong: bool = False  # at the last comparison with other members
 
@@ -45,9 +45,9 @@ class ClockSteps:
 
     def __init__(self, wall_ms: int, uptime_ms: int, earlier_runs: ClockHistory) -> None:
         self._earlier_runs = earlier_runs
-        self._former: list[Era] = []  # the eras of this run that have ended
+        self._former: list[Period] = []  # the periods of this run that have ended
         self._pins: dict[str, int] = {}  # the shifts that were found since the last step
-        self._current = Era(wall_ms, wall_ms)
+        self._current = Period(wall_ms, wall_ms)
         self._offset_ms = wall_ms - uptime_ms  # a jump of this difference is a step
         self.was_wrong = earlier_runs.was_wrong
         self.is_changed = False
@@ -58,28 +58,28 @@ class ClockSteps:
         self.was_wrong = is_wrong
 
     def observe(self, wall_ms: int, uptime_ms: int, unseen_ms: int = 0) -> None:
-        """Record a reading of both clocks, and begin a new era if the wall clock was set.
+        """Record a reading of both clocks, and begin a new period if the wall clock was set.
 
-        The era is extended to ``unseen_ms`` before the reading. That is for a clock that is shared with other members,
+        The period is extended to ``unseen_ms`` before the reading. That is for a clock shared with other members,
         which may have used it before this node started.
         """
         step_ms = wall_ms - uptime_ms - self._offset_ms
         self._offset_ms += step_ms
         if abs(step_ms) > STEP_MS:
-            self._begin_era(wall_ms, step_ms)
+            self._begin_period(wall_ms, step_ms)
         self._current.first_ms = min(self._current.first_ms, wall_ms - unseen_ms)
         self._current.last_ms = wall_ms
 
-    def _begin_era(self, wall_ms: int, step_ms: int) -> None:
+    def _begin_period(self, wall_ms: int, step_ms: int) -> None:
         self._current.last_ms = wall_ms - step_ms
-        eras = [*self._former, self._current]
-        for era in eras:
-            era.shift_ms += step_ms
-        # A clock that jumps back to an earlier offset resumes that era. Otherwise one that jumps back and forth would
-        # fill the list, and displace all other eras.
-        resumed = [era.first_ms for era in eras if abs(era.shift_ms) <= STEP_MS]
-        self._former = [era for era in eras if abs(era.shift_ms) > STEP_MS][-ERAS_MAX:]
-        self._current = Era(min(resumed, default=wall_ms), wall_ms)
+        periods = [*self._former, self._current]
+        for period in periods:
+            period.shift_ms += step_ms
+        # A clock that jumps back to an earlier offset resumes that period. Otherwise one that keeps jumping would
+        # fill the list, and displace all other periods.
+        resumed = [period.first_ms for period in periods if abs(period.shift_ms) <= STEP_MS]
+        self._former = [period for period in periods if abs(period.shift_ms) > STEP_MS][-PERIODS_MAX:]
+        self._current = Period(min(resumed, default=wall_ms), wall_ms)
         self._pins.clear()
         self.is_changed = True
 
@@ -97,9 +97,9 @@ class ClockSteps:
         pinned_ms = self._earlier_runs.pins.get(pin)
         if pinned_ms is not None and pinned_ms <= shift_max_ms:
             return pinned_ms
-        eras = (*self._earlier_runs.eras, *self._former)
-        shifts = [0, *(era.shift_ms for era in eras if _may_have_shown(era, began_ms))]
-        # A clock may show the same time in several eras. The largest shift gives the latest deadline, which is the safe
+        periods = (*self._earlier_runs.eras, *self._former)
+        shifts = [0, *(period.shift_ms for period in periods if _may_have_shown(period, began_ms))]
+        # A clock may show the same time in several periods. The largest shift gives the latest deadline, the safe
         # choice: a duration that has ended too early cannot be resumed.
         shift_ms = max((shift for shift in shifts if shift <= shift_max_ms), default=0)
         if name and shift_ms > 0 and pin not in self._pins and len(self._pins) < PINS_MAX:
@@ -109,12 +109,12 @@ class ClockSteps:
 
     def history(self) -> ClockHistory:
         """Return the history to store for the next start."""
-        eras = [*self._earlier_runs.eras, *self._former]
+        periods = [*self._earlier_runs.eras, *self._former]
         pins = [*self._earlier_runs.pins.items(), *self._pins.items()]
-        return ClockHistory(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]), self.was_wrong)
+        return ClockHistory(periods[-PERIODS_MAX:], dict(pins[-PINS_MAX:]), self.was_wrong)
 
 
-def _may_have_shown(era: Era, wall_ms: int) -> bool:
+def _may_have_shown(period: Period, wall_ms: int) -> bool:
     # An unset clock was just as wrong before the node started.
-    is_after_first = wall_ms >= era.first_ms - STEP_MS or is_unset(era.first_ms)
-    return is_after_first and wall_ms <= era.last_ms + STEP_MS
+    is_after_first = wall_ms >= period.first_ms - STEP_MS or is_unset(period.first_ms)
+    return is_after_first and wall_ms <= period.last_ms + STEP_MS

@@ -24,7 +24,7 @@ from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId, Origin
-from mesh.trust.cut import Position
+from mesh.trust.cutoff import Position
 from mesh.trust.notice import Notice
 from mesh.trust.privacy import of_space
 
@@ -64,11 +64,11 @@ class LogPositions:
             if keys is not None:
                 return set(keys)
             authors = {origin.node for each in heard.positions.values() for _, origin, _ in each}
-            return {each for each in authors if each not in trust.standings or trust.standings[each].role == "reader"}
+            return {each for each in authors if each not in trust.invitees or trust.invitees[each].role == "reader"}
 
         def check(heard: _Heard) -> None:
             if not force:
-                self._check(ended(heard) - {key for key, each in trust.standings.items() if each.is_client}, heard)
+                self._check(ended(heard) - {key for key, each in trust.invitees.items() if each.is_client}, heard)
 
         heard = await self._collect(keys, notice, check)
         return self._context.node._cuts().of_keys(ended(heard), heard.positions)
@@ -79,7 +79,7 @@ class LogPositions:
         """See ``Cuts.of_namespace``. The members that will be inside first get a moment to fetch what others have."""
         context = self._context
         cuts = context.node._cuts()
-        keys = [*self._trust.standings]
+        keys = [*self._trust.invitees]
 
         def make(heard: _Heard) -> tuple[bytes, list[tuple[str, int]]]:
             try:
@@ -157,7 +157,7 @@ class LogPositions:
 
     def _may_have_written(self, key: NodeId, namespace: str) -> bool:
         trust = self._trust
-        role = trust.standings[key].role if key in trust.standings else "writer"
+        role = trust.invitees[key].role if key in trust.invitees else "writer"
         if namespace != PUBLIC:
             return role == "admin" or trust.was_granted(key, "namespace", namespace, "read")
         has_grant = any(each.grant.kind in ("space", "namespace") for each in trust.grants_so_far(key))
@@ -184,14 +184,14 @@ class LogPositions:
         known = {
             *context.peers,
             *context.members.unheard(),
-            *(id for id, it in trust.standings.items() if not it.is_client),
+            *(id for id, it in trust.invitees.items() if not it.is_client),
         }
         known -= {id for id, each in context.peers.items() if not each.has_disk and each.has_ended}
         return {each for each in known if trust.is_member(each) and not context.members.is_retired(each)}
 
     def _refuse(self, members: Collection[NodeId], where: str) -> None:
         if members:
-            standings = self._trust.standings
+            standings = self._trust.invitees
             names = sorted(
                 standings[id].label if id in standings else self._context.members.name_of(id) for id in members
             )

@@ -64,7 +64,7 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
         if extension.agents is not None:
             ends.append(extension.agents.watch(changed.set))
         if (guard := context.rights.guard) is not None:
-            ends += guard.on_change.add(lambda *_: changed.set()), guard.on_shut_out.add(changed.set)
+            ends += guard.on_change.add(lambda *_: changed.set()), guard.on_presumed_revoked.add(changed.set)
         try:
             while True:
                 changed.clear()

@@ -44,10 +44,10 @@ class Process(Extension):
         return {} if self._context is None else self._context.metrics.values()
 
     def standing(self) -> dict[str, Any]:
-        """With invitations: the node's standing, and the charter, which differs between meshes of one name."""
+        """With invitations: the node's role, and the charter, which differs between meshes of one name."""
         if self._context is None or (trust := self._context.rights.trust) is None:
             return {}
-        own = trust.standing(me := self._context.id)
+        own = trust.invitee(me := self._context.id)
         return {"charter": trust.root.id.hex(), "revoked": not trust.is_member(me), "role": own and own.role}
 
     def notice(self, fact: Fact) -> None:

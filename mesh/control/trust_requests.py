@@ -33,7 +33,9 @@ class Statements(ControlQuery, frozen=True, tag="trust.statements"):
         trust = _admission(node).trust
         context = Process.of(node).context
         assert context.rights.guard is not None
-        if context.rights.guard.is_shut_out or not trust.is_member(node.id):  # it hears no news, and could spread none
+        if context.rights.guard.is_presumed_revoked or not trust.is_member(
+            node.id
+        ):  # it hears no news, and could spread none
             raise NotSo(f"{node.name} was revoked; choose another node with --data")
         return {
             "statements": trust.statements(), "had_secret": trust.had_secret, "now_ms": context.now_ms(),
@@ -44,7 +46,7 @@ class Statements(ControlQuery, frozen=True, tag="trust.statements"):
 def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str]:
     """The members in these states, and those that are not listed: a node that has just started lists no other."""
     peers = context.peers
-    standings = trust.standings
+    standings = trust.invitees
     names = {id: id.short for id in context.members.unheard()}
     unlisted = [each for id, each in standings.items() if id not in peers and not each.is_client]
     names |= {each.key: each.label for each in unlisted if not each.is_replica or context.may_return(each.key)}

@@ -31,7 +31,7 @@ from mesh.transport.errors import BadCertificate, Expired, HandshakeError, Invit
 from mesh.transport.identity import KEY_BYTES, Identity, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.upkeep import UpkeepCall
-from mesh.trust.cut import Position
+from mesh.trust.cutoff import Position
 from mesh.trust.gate import Gate, read_credential
 from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, ReplicaInvitation, Signed, sign
 from mesh.trust.trust import Trust
@@ -69,14 +69,14 @@ class Admission:
         self.gate = self._create_gate()
 
         self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}  # the statements that are on disk
-        self._revoked = {key for key, standing in trust.standings.items() if standing.is_revoked}  # already reported
+        self._revoked = {key for key, invitee in trust.invitees.items() if invitee.is_revoked}  # already reported
         self._source: NodeId | None = None  # the peer whose statements are being added
 
-        self.is_new_replica = trust.standings[self._me].is_replica and not self._stored
+        self.is_new_replica = trust.invitees[self._me].is_replica and not self._stored
         self._is_answered = asyncio.Event()  # a member has accepted or refused this node
         self._is_admitted = asyncio.Event()
         self._is_confirmed = asyncio.Event()  # unset from a change of invitation until a member has accepted it
-        if not is_unconfirmed(runtime.storage, trust.standings[self._me].ticket):
+        if not is_unconfirmed(runtime.storage, trust.invitees[self._me].ticket):
             self._is_confirmed.set()
         self._failure: Exception | None = None  # the latest refusal
         self._has_joined = False  # ``join`` has succeeded, so statements may be stored
@@ -112,7 +112,7 @@ class Admission:
         self._runtime.stack.swim.admit_only(self._admits)
         self._runtime.dialer.on_admitted = self.linked
         self.trust.on_change.add(self._on_change)
-        self._note_certificates(self.trust.standings)
+        self._note_certificates(self.trust.invitees)
         self._renew(is_starting=True)
         self._tick()
 
@@ -143,7 +143,7 @@ class Admission:
         self.gate.is_joining = False
         self._has_joined = True
         self._store()
-        unconfirmed = b"" if self._is_confirmed.is_set() else self.trust.standings[self._me].ticket
+        unconfirmed = b"" if self._is_confirmed.is_set() else self.trust.invitees[self._me].ticket
         self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, UNCONFIRMED, unconfirmed)])
 
     async def _wait_for_confirmation(self, wait_s: float) -> None:
@@ -169,18 +169,18 @@ class Admission:
     def _on_refused(self, error: HandshakeError) -> None:
         if error.peer is not None and self.trust.is_revoked(error.peer):
             return  # it is this node that has refused
-        if isinstance(error, BadCertificate) and (own := self.trust.standing(self._me)) and own.is_replica:
+        if isinstance(error, BadCertificate) and (own := self.trust.invitee(self._me)) and own.is_replica:
             error = NeedsUpgrade(error.peer)  # that member cannot read the invitation
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
         self._is_answered.set()
         # A refusal is not proof, so it counts only from a member that may write, and only until the next link.
         if error.reason == "revoked" and error.peer in self._writers() and not self._runtime.dialer.links:
-            self._shut_out(True)
+            self._presume_revoked(True)
 
-    def _shut_out(self, is_out: bool) -> None:
+    def _presume_revoked(self, is_out: bool) -> None:
         """Set whether this node acts as revoked on a member's word alone, without having the signed revocation."""
         assert self._runtime.guard is not None
-        self._runtime.guard.is_shut_out = is_out
+        self._runtime.guard.is_presumed_revoked = is_out
 
     def _on_other_id(self, mesh_id: bytes) -> None:
         if self._runtime.mesh.proof_key is None:
@@ -192,7 +192,7 @@ class Admission:
     def linked(self, link: EstablishedLink) -> None:
         """Exchange statements on a new link to a member or a client, before anything else is sent on it."""
         if not link.is_client:
-            self._shut_out(False)
+            self._presume_revoked(False)
         if not link.is_client and not link.credential:
             self._is_answered.set()
         if link.credential:
@@ -217,7 +217,7 @@ class Admission:
             self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, SETTLED, self._settled_id)])
 
     def on_statements(self, peer: NodeId, message: Statements) -> None:
-        if peer not in self.trust.standings or self.trust.is_revoked(peer):
+        if peer not in self.trust.invitees or self.trust.is_revoked(peer):
             return
         # Only this message shows that a member has accepted the new invitation. A link does not, because the side that
         # dials checks last, and may still refuse.
@@ -237,7 +237,7 @@ class Admission:
         This proves to a member that was offline that the peer joined before its invitation expired.
         """
         trust = self.trust
-        are_invited = self._me in trust.standings and peer in trust.standings  # a dismissal may have just ended that
+        are_invited = self._me in trust.invitees and peer in trust.invitees  # a dismissal may have just ended that
         if are_invited and (witness := better_witness(trust, self._me, peer)):
             trust.add([sign(self._runtime.identity, trust.id, witness)])
 
@@ -261,12 +261,12 @@ class Admission:
         for ticket in dict.fromkeys(signed.signer for signed in added if isinstance(signed.statement, Acceptance)):
             invitation = trust.invitation(ticket)
             keys = trust.users(ticket)
-            if len(keys) > 1 and not isinstance(invitation, ReplicaInvitation) and not trust.cuts(invitation):
+            if len(keys) > 1 and not isinstance(invitation, ReplicaInvitation) and not trust.cutoffs(invitation):
                 runtime.emit(InvitationReused(invitation.name, tuple(keys)))
-        for key, standing in trust.standings.items():
-            if standing.is_revoked and key not in self._revoked:
+        for key, invitee in trust.invitees.items():
+            if invitee.is_revoked and key not in self._revoked:
                 self._revoked.add(key)
-                runtime.emit(MemberRevoked(key, standing.name))
+                runtime.emit(MemberRevoked(key, invitee.name))
         removed = [member.record.node for member in runtime.stack.swim.table if not trust.is_member(member.record.node)]
         for key in removed:
             runtime.feed(Expel(key))
@@ -293,7 +293,7 @@ class Admission:
         return cuts.positions(cuts.authors() - self._writers() if keys is None else keys, asker)
 
     def _writers(self) -> set[NodeId]:
-        return {key for key, standing in self.trust.standings.items() if standing.role != "reader"}
+        return {key for key, invitee in self.trust.invitees.items() if invitee.role != "reader"}
 
     def cut_of_namespace(
         self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
@@ -327,9 +327,9 @@ class Admission:
 
     def _admits(self, record: MemberRecord) -> bool:
         """Whether ``record`` may enter the member table. An invited node must use a name that its invitation allows."""
-        if (standing := self.trust.standing(record.node)) is None:
+        if (invitee := self.trust.invitee(record.node)) is None:
             return self.trust.is_mixed
-        return not standing.is_revoked and not standing.is_client and self.trust.may_be_called(record.node, record.name)
+        return not invitee.is_revoked and not invitee.is_client and self.trust.may_be_called(record.node, record.name)
 
     # -- certificates ------------------------------------------------------------------------------------------------
 
@@ -397,7 +397,7 @@ class Admission:
         elif not trust.is_revoked(self._me):
             margins_ms[self._me] = life_ms // 2
         if self._me in trust.issuers:
-            margins_ms |= {key: life_ms * 3 // 4 for key in trust.standings if not trust.is_revoked(key)}
+            margins_ms |= {key: life_ms * 3 // 4 for key in trust.invitees if not trust.is_revoked(key)}
         for key, margin_ms in margins_ms.items():
             if (left_ms := self.gate.left_ms(key)) is not None:
                 due_ms.append(left_ms - margin_ms)
@@ -410,7 +410,7 @@ class Admission:
     def arrival_left_s(self) -> int | None:
         """The seconds within which this node has to reach a member for the first time. None if it has done so, and
         for an issuer, which is usually the first node."""
-        if self.gate.is_settled or self._me in self.trust.issuers or self._me not in self.trust.standings:
+        if self.gate.is_settled or self._me in self.trust.issuers or self._me not in self.trust.invitees:
             return None
         return (self.trust.invitation_of(self._me).expires_ms - self.gate.now_ms()) // 1000
 
@@ -435,33 +435,33 @@ class Admission:
             return
         life_ms = trust.charter.lifetime_ms
         renewed = []
-        for key, standing in trust.standings.items():
-            end_ms = None if standing.is_revoked else trust.end_ms(key)
+        for key, invitee in trust.invitees.items():
+            end_ms = None if invitee.is_revoked else trust.end_ms(key)
             if end_ms is None:
                 continue
             is_due = not trust.is_certified(key) or (self.gate.left_ms(key) or 0) < life_ms * 3 // 4
             if trust.certificate(key) is None:
-                renewed.append(Certificate(key, now_ms + life_ms, standing.ticket))
+                renewed.append(Certificate(key, now_ms + life_ms, invitee.ticket))
             elif is_due or (is_starting and end_ms > now_ms + life_ms):
-                renewed.append(Certificate(key, max(now_ms + life_ms, end_ms + 1), standing.ticket))
+                renewed.append(Certificate(key, max(now_ms + life_ms, end_ms + 1), invitee.ticket))
         trust.add([sign(self._runtime.identity, trust.id, certificate) for certificate in renewed])
 
     def explain(self) -> dict[str, Any]:
         """A row of ``node.explain()``."""
         trust = self.trust
         stack = self._runtime.stack
-        single = [standing for standing in trust.standings.values() if not (standing.is_revoked or standing.is_replica)]
+        single = [invitee for invitee in trust.invitees.values() if not (invitee.is_revoked or invitee.is_replica)]
         present = [member.record for member in stack.swim.table.by_name() if member.state.is_present]
         return {
             "kind": "trust",
             "is_revoked": not trust.is_member(self._me),
-            "issuers": sorted({trust.standings[key].name for key in trust.issuers}),
+            "issuers": sorted({trust.invitees[key].name for key in trust.issuers}),
             "has_issuer_online": any(map(stack.is_present, trust.issuers)),
             "overdue_s": self._overdue_s(),
             "ahead_s": self._ahead_ms() // 1000,
             "is_mixed": trust.is_mixed,
-            "uninvited": [record.name for record in present if record.node not in trust.standings],
-            "reused": sorted({standing.name for standing in single if len(trust.users(standing.ticket)) > 1}),
+            "uninvited": [record.name for record in present if record.node not in trust.invitees],
+            "reused": sorted({invitee.name for invitee in single if len(trust.users(invitee.ticket)) > 1}),
             "replicas": [*self._replicas.explain(self.gate.now_ms())],
             "arrival_left_s": self.arrival_left_s(),
         }

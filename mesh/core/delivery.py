@@ -146,18 +146,18 @@ class Delivery:
         self.outbox.linked(peer)
         self.out.linked(peer)
 
-    def lost(self, link: EstablishedLink, *, is_well: bool) -> None:
+    def lost(self, link: EstablishedLink, *, was_evicted: bool) -> None:
         """Handle a closed link.
 
-        ``is_well`` means that the overlay has evicted the link, and the peer still runs. Open requests then continue
+        ``was_evicted`` means that the overlay evicted the link, and the peer still runs. Open requests then continue
         over relays instead of failing.
         """
         peer = link.peer
         self.out.link_soon.remove(peer)
         for lane in LANES:
-            self.out.take_over(peer, lane, link.unsent(lane), is_well=is_well)
+            self.out.take_over(peer, lane, link.unsent(lane), was_evicted=was_evicted)
         self.out.losses.on_lost(link)
-        if not is_well:
+        if not was_evicted:
             self.direct.lost(peer)
             self.handlers.lost(peer)
         self.out.lost(peer)

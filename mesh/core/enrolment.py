@@ -17,7 +17,7 @@ from mesh.transport.base import MILLISECOND, Env, Records, Storage
 from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.trust.invite import Invite
 from mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
-from mesh.trust.trust import Standing, Trust
+from mesh.trust.trust import Invitee, Trust
 
 STATEMENTS = "statements"  # the table with all signed statements, by their id
 CHARTER = b"charter"  # in META
@@ -66,23 +66,23 @@ def enrol(
     taken_back = ticket if invite is not None and invite.invitation.ticket != ticket else None
     trust.add(raw for _, raw in storage.scan(STATEMENTS, b"") if raw[:KEY_BYTES] != taken_back)
     if invite is not None:
-        held = trust.standing(identity.id)
+        held = trust.invitee(identity.id)
         now_ms = env.now() // MILLISECOND
         if held is not None and not held.is_revoked and identity.id not in trust.users(invite.invitation.ticket):
             _check_change(trust, held, invite.invitation, now_ms, data)
         trust.add(invite.accept(identity, now_ms))
-    if identity.id not in trust.standings:
+    if identity.id not in trust.invitees:
         raise NotAdmitted("not-invited", f"the key in {data} has no valid invitation", "ask for one: gossamer invite")
     return mesh, trust
 
 
-def _check_change(trust: Trust, held: Standing, new: Invitation, now_ms: int, data: str) -> None:
+def _check_change(trust: Trust, held: Invitee, new: Invitation, now_ms: int, data: str) -> None:
     """Raise ``NotAdmitted`` if this node, which is a member already, must not change to the invitation ``new``."""
     if ROLES.index(new.role) < ROLES.index(held.role):
         why = f"the key in {data} has the role {held.role}, which an invitation as a {new.role} cannot lower"
         raise NotAdmitted("lower-role", why, "revoke the node, invite it again, and use a new data directory")
     remedy = "start the node without it, or ask for a new one: gossamer invite"
-    if trust.cuts(new):
+    if trust.cutoffs(new):
         why = f"this invitation was revoked, and using it would revoke the key in {data} too"
         raise NotAdmitted("revoked", why, remedy)
     if trust.users(new.ticket) and not isinstance(new, ReplicaInvitation):

@@ -52,8 +52,10 @@ class HoldersExtension(Extension):
     def _unsent(self) -> list[str]:
         """The spaces with writes that end with this node, since it is meant for a mesh and has met no member."""
         context = self.context
-        is_cut_off = context.node._expects_members and not context.joining.has_met and not context.search.knows_member()
-        return [replica.title for replica in self._runtime.spaces.holders.only_here()] if is_cut_off else []
+        is_isolated = (
+            context.node._expects_members and not context.joining.has_met and not context.search.knows_member()
+        )
+        return [replica.title for replica in self._runtime.spaces.holders.only_here()] if is_isolated else []
 
     async def _release(self) -> bool:
         """Whether each partial space has another keeper with a complete copy."""

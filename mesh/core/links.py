@@ -112,12 +112,12 @@ class Links:
         parts.spaces.fetches.lost(link.peer)
         parts.spaces.holders.lost(link.peer)
         if link.is_on_demand:
-            parts.delivery.lost(link, is_well=False)
+            parts.delivery.lost(link, was_evicted=False)
             return
         self._leave_overlay(link.peer, cause)
         # After an eviction the peer still runs, so other members can relay to it.
         was_evicted = parts.stack.overlay.cause(link.peer, cause) == "evicted"
-        parts.delivery.lost(link, is_well=was_evicted)
+        parts.delivery.lost(link, was_evicted=was_evicted)
         parts.feed(do.LinkClosed(link.peer, cause))
 
     def on_refused(self, refusal: Refusal) -> None:

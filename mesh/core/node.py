@@ -287,7 +287,7 @@ class CoreNode(SharedState, Messenger, Membership):
             read = partial(enrol, env, storage, identity, mesh, self._invite, self._data or "", learned_id)
             mesh, trust = await offloaded(env, read, Thread.DISK)
             name = trust.invitation_of(identity.id).node_name(self._given_name or identity.id.short)
-            if name != (self._given_name or name) and not trust.standings[identity.id].is_replica:
+            if name != (self._given_name or name) and not trust.invitees[identity.id].is_replica:
                 log.warning("this node takes the name %r from its invitation, instead of %r", name, self._given_name)
             self._given_name = name
             self._is_invited = True

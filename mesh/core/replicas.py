@@ -70,13 +70,13 @@ class Replicas:
                     "keys_left": REPLICA_KEYS_MAX - len(self._trust.users(invitation.ticket)),
                     "left_s": (invitation.expires_ms - now_ms) // 1000,
                     "valid_s": (invitation.expires_ms - invitation.issued_ms) // 1000,
-                    "is_closed": bool(self._trust.cuts(invitation)),
+                    "is_closed": bool(self._trust.cutoffs(invitation)),
                 }
 
     def _running(self, invitation: ReplicaInvitation) -> list[NodeId]:
         runtime = self._runtime
-        standings = (self._trust.standings[key] for key in self._trust.users(invitation.ticket))
-        valid = (standing for standing in standings if not standing.is_revoked)
-        keys = (standing.key for standing in valid if standing.ticket == invitation.ticket)
+        invitees = (self._trust.invitees[key] for key in self._trust.users(invitation.ticket))
+        valid = (invitee for invitee in invitees if not invitee.is_revoked)
+        keys = (invitee.key for invitee in valid if invitee.ticket == invitation.ticket)
         # A link comes before the record that makes its peer present.
         return [key for key in keys if runtime.stack.is_present(key) or key in runtime.dialer.links]

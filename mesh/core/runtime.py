@@ -303,7 +303,7 @@ class Runtime:
             has_disk=has_disk,
             restore=self.restore,
             is_clone=lambda: self.dialer.is_clone,
-            is_shut_out=lambda: guard is not None and guard.is_shut_out,
+            is_presumed_revoked=lambda: guard is not None and guard.is_presumed_revoked,
         )
 
     def _create_local_state(self, services: Services) -> LocalState:

@@ -34,12 +34,12 @@ class PartitionWatch:
     leaves or is forgotten first.
     """
 
-    __slots__ = ("_config", "_cut_off", "_failed", "_returned")
+    __slots__ = ("_config", "_failed", "_partitioned", "_returned")
 
     def __init__(self, config: PartitionConfig) -> None:
         self._config = config
         self._failed: dict[NodeId, bool] = {}  # the members that went down in this window, and whether silently
-        self._cut_off: dict[NodeId, None] = {}  # the members that were reported in ``PartitionSuspected``
+        self._partitioned: dict[NodeId, None] = {}  # the members that were reported in ``PartitionSuspected``
         self._returned: dict[NodeId, None] = {}  # those that have returned, for the next ``PartitionHealed``
 
     def on_gone(self, member: NodeId, *, is_silent: bool) -> list[Effect]:
@@ -55,7 +55,7 @@ class PartitionWatch:
     def on_back(self, member: NodeId) -> list[Effect]:
         """``member`` is up again."""
         self._failed.pop(member, None)
-        if member not in self._cut_off:
+        if member not in self._partitioned:
             return []
         first = not self._returned
         self._returned[member] = None
@@ -63,26 +63,26 @@ class PartitionWatch:
 
     def on_lost(self, member: NodeId) -> None:
         """Forget a member that has left or was removed from the table."""
-        for members in (self._failed, self._cut_off, self._returned):
+        for members in (self._failed, self._partitioned, self._returned):
             members.pop(member, None)
 
     def on_window(self, here: tuple[NodeId, ...]) -> list[Effect]:
         """Report a partition at the end of the window, if one is likely. ``here`` has all present members."""
-        failed = [member for member in self._failed if member not in self._cut_off]
+        failed = [member for member in self._failed if member not in self._partitioned]
         is_large = 2 * len(failed) >= len(failed) + len(here) - 1 and any(self._failed.values())
         self._failed = {}
         # A single failure is taken for a crash, unless it was silent and took half of the other members, or a partition
         # is suspected already.
-        if not failed or (len(failed) < 2 and not is_large and not self._cut_off):
+        if not failed or (len(failed) < 2 and not is_large and not self._partitioned):
             return []
         for member in failed:
-            self._cut_off[member] = None
+            self._partitioned[member] = None
         return [Emit(PartitionSuspected(gone=tuple(sorted(failed)), here=tuple(sorted(here))))]
 
     def on_healed(self) -> list[Effect]:
         """Report the members that have returned within the window, in one event."""
         back = tuple(sorted(self._returned))
         for member in back:
-            self._cut_off.pop(member, None)
+            self._partitioned.pop(member, None)
         self._returned = {}
         return [Emit(PartitionHealed(back=back))] if back else []

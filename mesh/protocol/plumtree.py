@@ -70,7 +70,7 @@ Event: TypeAlias = (
 
 RELAY = ("tree", "relay")
 IHAVE = ("tree", "ihave")
-CROWD_LOGS = 10  # this many logs that wait to be announced show a write burst: see ``Announcements``
+BURST_LOGS = 10  # this many logs that wait to be announced show a write burst: see ``Announcements``
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -438,7 +438,7 @@ class Announcements:
     Invariant: the timer is set while ``pending`` is not empty.
     """
 
-    __slots__ = ("_config", "_grown", "_is_crowd", "_logs", "_overlay", "_sent_at", "pending")
+    __slots__ = ("_config", "_grown", "_is_burst", "_logs", "_overlay", "_sent_at", "pending")
 
     def __init__(self, config: PlumtreeConfig, logs: Logs, overlay: HyParView) -> None:
         self._config = config
@@ -446,7 +446,7 @@ class Announcements:
         self._overlay = overlay
         self.pending: dict[Slot, tuple[NodeId, ...]] = {}  # the peers to notify of each log, oldest log first
         self._sent_at = 0  # when the last ihaves were sent
-        self._is_crowd = False  # whether those were for a write burst
+        self._is_burst = False  # whether those were for a write burst
         self._grown = 0  # how often a log has grown since then
 
     def note(self, peers: tuple[NodeId, ...], slot: Slot, now: int) -> list[Effect]:
@@ -471,20 +471,20 @@ class Announcements:
     @property
     def _every_ns(self) -> int:
         """The least time between two ihaves."""
-        every_ms = self._config.ihave_crowd_ms if self._is_crowd else self._config.ihave_every_ms
+        every_ms = self._config.ihave_crowd_ms if self._is_burst else self._config.ihave_every_ms
         return every_ms * MILLISECOND * (1 if self._overlay.is_full_mesh else self._config.tellers.apart)
 
     def flush(self, now: int, *, is_urgent: bool) -> list[Effect]:
         """Send the ihaves that are due. With ``is_urgent``, no log is postponed."""
         has_paused = now - self._sent_at > self._every_ns + self._config.ihave_every_ms * MILLISECOND
-        crowd_continues = self._is_crowd and self._grown >= CROWD_LOGS and not has_paused
+        burst_continues = self._is_burst and self._grown >= BURST_LOGS and not has_paused
         streams = {stream for stream, _ in self.pending}
-        is_many = self._overlay.size > MEMBERS_FEW and len(self.pending) >= CROWD_LOGS
-        self._is_crowd = is_many and not any(stream.startswith(TRANSIENT) for stream in streams)
+        is_many = self._overlay.size > MEMBERS_FEW and len(self.pending) >= BURST_LOGS
+        self._is_burst = is_many and not any(stream.startswith(TRANSIENT) for stream in streams)
         self._sent_at = now
         self._grown = 0
-        if crowd_continues and self._is_crowd and len(streams) == 1 and not is_urgent:
-            due = {slot: self.pending.pop(slot) for slot in [*islice(self.pending, CROWD_LOGS)]}
+        if burst_continues and self._is_burst and len(streams) == 1 and not is_urgent:
+            due = {slot: self.pending.pop(slot) for slot in [*islice(self.pending, BURST_LOGS)]}
         else:
             due = self.pending
             self.pending = {}

@@ -113,8 +113,8 @@ class LinkWatch:
     """What failure detection knows about one link."""
 
     __slots__ = (
-        "_deviation", "_sent", "askers", "asks_first", "due", "heard", "is_doubted", "nudged", "number", "own_pace",
-        "peer", "peer_pace", "probed_at", "rtt_ns", "stage", "unanswered_since", "verdicts",
+        "_deviation", "_sent", "askers", "asks_first", "due", "heard", "may_have_failed", "nudged", "number",
+        "own_pace", "peer", "peer_pace", "probed_at", "rtt_ns", "stage", "unanswered_since", "verdicts",
     )  # fmt: skip
 
     def __init__(self, peer: NodeId, rtt_ns: int, now: int, *, asks_first: bool) -> None:
@@ -131,7 +131,7 @@ class LinkWatch:
         self.peer_pace = Pace()  # as last received
         # Since the peer was last heard, a rumour has named it or another link has missed a probe. It is then probed at
         # the shortest interval, whatever the pace.
-        self.is_doubted = False
+        self.may_have_failed = False
         self.rtt_ns = rtt_ns  # SRTT in RFC 6298
         self._deviation = rtt_ns // 2  # RTTVAR in RFC 6298
         self._sent: dict[int, int] = {}  # when each unanswered probe was sent, by its number
@@ -269,7 +269,7 @@ class Prober:
         """How long this peer may be silent before it is probed."""
         config = self._config
         shortest_ns = config.quiet_ns(self._table.size)
-        if watch.is_doubted:
+        if watch.may_have_failed:
             return shortest_ns
         spare_links = len(self.watches) - RING_LINKS
         sharing = RING_LINKS if spare_links > 0 else 1  # links that share one probe in each ``quiet_ms``
@@ -284,9 +284,9 @@ class Prober:
 
     def doubt(self, watch: LinkWatch, now: int) -> list[ProberEffect]:
         """Probe this peer at the shortest interval, because it may have failed."""
-        if watch.stage is not QUIET or watch.is_doubted:
+        if watch.stage is not QUIET or watch.may_have_failed:
             return []
-        watch.is_doubted = True
+        watch.may_have_failed = True
         return [self._arm_idle(watch, now)]
 
     # -- asking ------------------------------------------------------------------------------------------------------
@@ -368,7 +368,7 @@ class Prober:
         if watch is None:
             return []
         watch.heard = now
-        watch.is_doubted = False
+        watch.may_have_failed = False
         if watch.stage is QUIET and not watch.askers:
             return []  # the usual case; the timer need not move, since ``on_due`` reads ``heard``
         out = self._answer(watch, "alive")

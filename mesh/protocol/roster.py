@@ -48,13 +48,13 @@ ACCUSERS_MAX = 16  # accusers that are remembered for one incarnation; by defaul
 CAUSES = ("closed", "timeout")  # the causes of a failure that are shown; an accuser could send any text
 
 
-class Doubted(Struct, frozen=True):
+class Accused(Struct, frozen=True):
     """A result for ``Swim``: ``member`` has a new accuser, so the deadline of its suspicion has to be set."""
 
     member: NodeId
 
 
-RosterEffect: TypeAlias = Effect | MemberChanged | MemberForgotten | Doubted
+RosterEffect: TypeAlias = Effect | MemberChanged | MemberForgotten | Accused
 
 
 class Roster:
@@ -241,7 +241,7 @@ class Roster:
             # This is sent even if the member was suspected before, since each confirmation shortens the timeout.
             member.accusers += (self.me,)
             out += self._flood(self.rumour_of(member, accuser=self.me))
-        return [*out, Doubted(target)]
+        return [*out, Accused(target)]
 
     def declare(self, target: NodeId, cause: str, now: int) -> list[RosterEffect]:
         """Declare ``target`` down, flood that, and close its link."""
@@ -375,7 +375,7 @@ class Roster:
         out: list[RosterEffect] = [changed]
         if state is SUSPECT:
             member.accusers += (NodeId(rumour.accuser),)
-            out += [Emit(MemberSuspect(node, NodeId(rumour.accuser))), Doubted(node)]
+            out += [Emit(MemberSuspect(node, NodeId(rumour.accuser))), Accused(node)]
         elif node in self.peers:
             out.append(CloseLink(node, "timeout"))
         return out + self._flood(rumour, besides=peer)
@@ -405,7 +405,7 @@ class Roster:
         member = self.table.get(record.node)
         if state is SUSPECT and member is not None:
             member.accusers += (NodeId(rumour.accuser),)
-            out.append(Doubted(record.node))
+            out.append(Accused(record.node))
         return out + self._flood(rumour, besides=peer)
 
     def _confirm(self, member: Member, rumour: Rumour) -> list[RosterEffect]:
@@ -416,7 +416,7 @@ class Roster:
         if len(member.accusers) >= ACCUSERS_MAX:
             return []
         member.accusers += (accuser,)
-        return [Doubted(member.record.node)]
+        return [Accused(member.record.node)]
 
 
 def _cause_of(rumour: Rumour) -> str:

@@ -54,7 +54,7 @@ from mesh.protocol.record import Keeping
 from mesh.protocol.swim import Event as SwimEvent
 from mesh.protocol.swim import Swim, SwimConfig
 from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.discovery.lan_multicast_core import VOICES
+from mesh.transport.discovery.lan_multicast_core import RESPONDERS
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 # A new node dials members itself, so their dials of it are needed only if a firewall blocks its own.
@@ -167,7 +167,7 @@ class Stack:
         if not self.swim.is_busy(now):
             return DIAL_SPREAD_NS
         # All members hear an announcement by mDNS, but only a sample handles a multicast query.
-        hearers = overlay.size if source == "mdns" else min(overlay.size, VOICES)
+        hearers = overlay.size if source == "mdns" else min(overlay.size, RESPONDERS)
         return hearers * BUSY_DIAL_GAP_NS
 
     def explain(self) -> dict[str, object]:

@@ -46,7 +46,7 @@ from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChan
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
 from mesh.protocol.prober import LinkWatch, Prober, ProberConfig, ProberEffect, Silent
 from mesh.protocol.record import Keeping, MemberRecord
-from mesh.protocol.roster import GATHER, Doubted, Roster, RosterEffect
+from mesh.protocol.roster import GATHER, Accused, Roster, RosterEffect
 from mesh.protocol.suspicion import SuspicionConfig, Suspicions
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import Identity, Mesh, NodeId
@@ -63,7 +63,7 @@ PLAIN = frozenset({Send, SetTimer, CancelTimer})
 # After a peer has reported that it reaches a member, this node does not ask about that member for this time. That is
 # safe because the peer probes the member, and would flood its failure.
 VOUCHED_NS = 60 * SECOND
-DOUBTED = (SUSPECT, DOWN)  # the states that a member has to refute if it is alive
+REFUTABLE = (SUSPECT, DOWN)  # the states that a member has to refute if it is alive
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -382,7 +382,7 @@ class Swim:
         news = self._prober.heard(peer, now)
         member = self.table.get(peer)
         out = self._process(news, now) if news else []
-        if member is None or member.state not in DOUBTED:
+        if member is None or member.state not in REFUTABLE:
             return out
         watch = self._watches.get(peer)
         if watch is None:
@@ -410,7 +410,7 @@ class Swim:
             match effect:
                 case MemberChanged():
                     out += self._on_member_changed(effect, now)
-                case Doubted(member):
+                case Accused(member):
                     out.append(self._set_deadline(member, now))
                 case Silent(member):
                     out += self._suspect(member, now)

@@ -17,8 +17,8 @@ from mesh.state.intake.authorization import Authorization
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
 from mesh.transport.identity import NodeId, Origin
-from mesh.trust import cut
-from mesh.trust.cut import Position
+from mesh.trust import cutoff
+from mesh.trust.cutoff import Position
 from mesh.trust.notice import Notice
 
 
@@ -80,8 +80,8 @@ class Cuts:
         self._seal()
         # No member reports the logs of a private namespace to a node outside. So the cut includes what the keys
         # wrote there before it became private.
-        privacy = [packed for cuts in self._rights.trust.privacy_cuts.values() for packed in cuts]
-        return cut.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})], privacy)
+        privacy = [packed for cuts in self._rights.trust.privacy_cutoffs.values() for packed in cuts]
+        return cutoff.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})], privacy)
 
     def _believed(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> list[Position]:
         """Return the reported positions that may enter the cut: this node's, and those from writers of that space.
@@ -126,7 +126,7 @@ class Cuts:
         may_keep = self._holders.audience.may_keep
         answered = {self._me, *heard}
         beyond = self.beyond(keys, heard)
-        nodes = {*quorum.counted(), *(key for key, standing in trust.standings.items() if not standing.is_client)}
+        nodes = {*quorum.counted(), *(key for key, invitee in trust.invitees.items() if not invitee.is_client)}
         absent = {node for node in nodes - answered if not quorum.why_gone(node)}
         knows_holders = (
             len(absent) <= len(answered) and not network.joining.awaits("directory") and not network.lacks(DIRECTORY)
@@ -169,7 +169,7 @@ class Cuts:
             ends |= {log: min(ends[log], inside.get(log, 0)) for log in _ends(heard.values()) if log in ends}
         heads = [(*log, seq) for log, seq in ends.items()] + self._rights.marks(namespace)
         dropped = sorted((name, generations[name]) for name in generations if name.startswith(prefix))
-        return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
+        return cutoff.pack({origin.node for _, origin, _ in heads}, heads), dropped
 
     def insiders(self, namespace: str, members: Iterable[NodeId]) -> list[NodeId]:
         """Return those of ``members`` that will be inside when ``namespace`` is private."""
@@ -177,8 +177,10 @@ class Cuts:
         return [
             key
             for key in members
-            if (key in trust.standings and trust.standings[key].role == "admin")
-            or any(not right.cuts and right.grant.covers("namespace", namespace, "read") for right in trust.grants(key))
+            if (key in trust.invitees and trust.invitees[key].role == "admin")
+            or any(
+                not right.cutoffs and right.grant.covers("namespace", namespace, "read") for right in trust.grants(key)
+            )
         ]
 
     def is_inside(

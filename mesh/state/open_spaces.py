@@ -84,7 +84,7 @@ class OpenSpaces:
         self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
         self._read_disks: ReadDisks
         if services.trust is not None:
-            services.trust.on_shut_out.add(self._end_denied_watches)
+            services.trust.on_presumed_revoked.add(self._end_denied_watches)
 
     def __contains__(self, name: str) -> bool:
         return name in self._spaces

@@ -11,6 +11,6 @@ The package uses these terms:
     invitee     the name and role of an invited key, and whether it is revoked
     issuer      a node with the role admin, which renews the certificates that other nodes need for links
     replica     one of several nodes that share an invitation and its name
-    cut         positions in logs, up to which writes still count after a right has ended
+    cutoff      positions in logs, up to which writes still count after a right has ended
     mixed       a mesh that began with a shared secret, which admits nodes until a ``Closure`` is signed
 """

@@ -100,23 +100,23 @@ class AdminKey:
             invitation = ReplicaInvitation(name, role, ticket, now_ms, now_ms + valid_ms, replicas)
         return Invite(seed, [*self.chain, self.sign(invitation)], self._suite)
 
-    def revoke(self, member: str | NodeId, trust: Trust, now_ms: int, cut: Callable[[list[NodeId]], bytes]) -> bytes:
+    def revoke(self, member: str | NodeId, trust: Trust, now_ms: int, cutoff: Callable[[list[NodeId]], bytes]) -> bytes:
         """Sign the revocation of one invited key, or of a name with all its invitations so far, used or not.
 
-        ``cut`` receives the keys that are revoked, and returns the encoded positions up to which their writes count.
+        ``cutoff`` receives the keys that are revoked, and returns the encoded positions up to which their writes count.
         """
         if isinstance(member, str):
             name = member
             before_ms = now_ms
             tickets = sorted(ticket for ticket in trust.invitations if trust.invitation(ticket).name == name)
-        elif trust.standings[member].is_replica:
-            return self.sign(Revocation(trust.standings[member].name, 0, (member,), cut([member])))
+        elif trust.invitees[member].is_replica:
+            return self.sign(Revocation(trust.invitees[member].name, 0, (member,), cutoff([member])))
         else:
-            name = trust.standings[member].name
+            name = trust.invitees[member].name
             before_ms = 0  # other invitations for this name stay valid
-            tickets = [trust.standings[member].ticket]
+            tickets = [trust.invitees[member].ticket]
         keys = sorted({key for ticket in tickets for key in trust.users(ticket)})
-        return self.sign(Revocation(name, before_ms, tuple(tickets), cut(keys)))
+        return self.sign(Revocation(name, before_ms, tuple(tickets), cutoff(keys)))
 
     def revoke_unused(self, name: str, trust: Trust, now_ms: int) -> bytes:
         """Sign the revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used.

@@ -145,8 +145,8 @@ class Gate:
         # The peer's statements go into a separate set, so that a refused peer leaves nothing in this node's.
         claimed = Trust(self.trust.root.raw, self.trust.suite)
         claimed.add(shown.chain)
-        standing = claimed.standing(peer)
-        if standing is None or standing.is_client != is_client:
+        invitee = claimed.invitee(peer)
+        if invitee is None or invitee.is_client != is_client:
             raise BadCertificate(peer) if shown.chain else NotInvited(peer)
         claimed.add([*shown.certificate, *shown.revocations])
         refusal = self._objection(peer, claimed)
@@ -157,7 +157,7 @@ class Gate:
             self._check_count(peer, claimed, shown)
         if not is_for_client and shown.mesh_id != self._mesh_id:
             # A reader could claim that the mesh has a secret, under which it would count as a writer.
-            if standing.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
+            if invitee.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
                 self.on_other_id(shown.mesh_id)
             is_peer_new = shown.is_joining and shown.mesh_id == self.charter_id
             if is_peer_new and dialed:
@@ -169,15 +169,15 @@ class Gate:
     def _objection(self, key: NodeId, claimed: Trust) -> type[HandshakeError] | None:
         """Return the refusal if this node knows that the invitation of ``key`` is revoked or used up."""
         trust = self.trust
-        ticket = claimed.standings[key].ticket
+        ticket = claimed.invitees[key].ticket
         if (
             trust.is_revoked(key)
-            or trust.cuts(claimed.invitation(ticket), key)
+            or trust.cutoffs(claimed.invitation(ticket), key)
             or trust.is_void(claimed.invitations[ticket])
         ):
             return Revoked
         users = trust.users(ticket)
-        if claimed.standings[key].is_replica:
+        if claimed.invitees[key].is_replica:
             return InvitationUsed if key not in users and len(users) >= REPLICA_KEYS_MAX else None
         # If this node is still joining with the same invitation, it may itself be the second user. So its own use is no
         # reason to refuse the peer.
@@ -212,7 +212,7 @@ class Gate:
             return  # it presents a renewal that this node has not received yet
         # A mesh without issuers needs no certificates. So the peer may still prove that all of them are revoked.
         are_valid = not any(map(trust.is_void, claimed.held.values()))
-        if not are_valid or not all(claimed.cuts(trust.invitation_of(key), key) for key in trust.issuers):
+        if not are_valid or not all(claimed.cutoffs(trust.invitation_of(key), key) for key in trust.issuers):
             raise Expired(peer, "the certificate has expired")
 
     def _has_joined_unseen(self, peer: NodeId, claimed: Trust, shown: Credential) -> bool:
@@ -222,7 +222,7 @@ class Gate:
         invitation = claimed.invitation_of(peer)
         if is_witnessed(trust, peer, invitation.ticket, shown.witnesses):
             return True
-        if self.is_settled or me not in trust.standings:
+        if self.is_settled or me not in trust.invitees:
             return False
         # This node has never had a link to a member, so it cannot know who joined when. While its own invitation is
         # valid, it accepts the date that an established member claims.
@@ -233,10 +233,10 @@ class Gate:
     def _is_late(self, key: NodeId, claimed: Trust) -> bool:
         """Whether ``key`` first uses its invitation after that has expired."""
         trust = self.trust
-        ticket = claimed.standings[key].ticket
+        ticket = claimed.invitees[key].ticket
         end_ms = claimed.invitation(ticket).expires_ms
         if key in trust.users(ticket) or end_ms >= self.now_ms():
             return False
         # The key can claim any date. A member that joined before the expiry would have heard of it, so the date is
         # believed only if no such member is known. A newcomer has to admit those that joined long before.
-        return claimed.joined_ms(key) > end_ms or any(trust.joined_ms(member) <= end_ms for member in trust.standings)
+        return claimed.joined_ms(key) > end_ms or any(trust.joined_ms(member) <= end_ms for member in trust.invitees)

@@ -3,7 +3,7 @@
 A notice is encoded like a statement. But it is not stored, and does not affect which writes count.
 
 A member that receives one briefly stops accepting the logs concerned. That keeps writes beyond the last valid position
-(the cut) from being confirmed or compacted while that is computed (``mesh/state/intake/authorization.py``).
+(the cutoff) from being confirmed or compacted while that is computed (``mesh/state/intake/authorization.py``).
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ class Notice(msgspec.Struct, frozen=True, array_like=True):
         if self.namespace is not None:
             return self.namespace not in trust.private and stream.startswith(f"{self.namespace}/")
         if self.keys is None:
-            return trust.is_mixed and (author not in trust.standings or trust.standings[author].role == "reader")
+            return trust.is_mixed and (author not in trust.invitees or trust.invitees[author].role == "reader")
         if author not in self.keys or trust.is_revoked(author):
             return False
         if not self.grants:
             return True
-        withdrawn = {right.id for right in trust.grants_so_far(author) if right.cuts}
+        withdrawn = {right.id for right in trust.grants_so_far(author) if right.cutoffs}
         return not withdrawn.issuperset(self.grants)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from mesh.base.errors import ON_MESSAGE, AccessDenied
 from mesh.base.extensions import MANIFESTS
 from mesh.trust.statements import Access, Kind, Role, is_own_space
-from mesh.trust.trust import Standing, Trust
+from mesh.trust.trust import Invitee, Trust
 
 # The mesh's own requests that a reader may send. All others need the role writer, or admin.
 OPEN_TO_READERS = frozenset({
@@ -22,7 +22,7 @@ OPEN_TO_READERS = frozenset({
 })  # fmt: skip
 FOR_ADMINS = {name: action for manifest in MANIFESTS for name, action in manifest.admin_requests.items()}
 
-SHUT_OUT = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
+PRESUMED_REVOKED = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
 
 
 class Need(NamedTuple):
@@ -50,24 +50,22 @@ class Need(NamedTuple):
         is_inside = self.kind in ("capability", "task") and self.namespace not in (None, "default")
         return f"{verb} the {self.kind} {self.name!r}" + (f" of the namespace {self.namespace!r}" if is_inside else "")
 
-    def denial(self, who: object, standing: Standing | None, trust: Trust) -> AccessDenied:
+    def denial(self, who: object, invitee: Invitee | None, trust: Trust) -> AccessDenied:
         """The error for a caller that lacks this right."""
-        if standing is None:
+        if invitee is None:
             return AccessDenied(str(who), self.action, "Its invitation is not known here")
         revoked = "It was revoked: ask for a new invitation, and use a new data directory"
-        return AccessDenied(
-            standing.name, self.action, revoked if standing.is_revoked else self._remedy(standing, trust)
-        )
+        return AccessDenied(invitee.name, self.action, revoked if invitee.is_revoked else self._remedy(invitee, trust))
 
-    def _remedy(self, standing: Standing, trust: Trust) -> str:
+    def _remedy(self, invitee: Invitee, trust: Trust) -> str:
         """Return the command that gives the caller the smallest sufficient right."""
-        caller = standing.name
+        caller = invitee.name
         is_own = self.kind == "space" and is_own_space(self.name)
         if self.kind is None or (is_own and self.namespace not in trust.private):
             return f"It needs the role {self.role}: gossamer invite {shlex.quote(caller)} --role {self.role} --key FILE"
         kind = self.kind
         name = self.name
-        if self.namespace and (is_own or not trust.permits(standing, "namespace", self.namespace, "read", None)):
+        if self.namespace and (is_own or not trust.permits(invitee, "namespace", self.namespace, "read", None)):
             kind = "namespace"
             name = self.namespace
         # A grant takes a pattern, so wildcards in the name are escaped.

@@ -38,10 +38,10 @@ def may_keep(trust: Trust, key: NodeId, namespace: str | None) -> bool:
     A reader is not chosen even while the former secret still lets it write. So its copies have already moved to other
     members when that secret stops being valid.
     """
-    standing = trust.standing(key)
-    if standing is None:
+    invitee = trust.invitee(key)
+    if invitee is None:
         return namespace is None and trust.is_mixed
-    if standing.is_revoked or standing.role == "reader":
+    if invitee.is_revoked or invitee.role == "reader":
         return False
     return namespace is None or trust.allows(key, "namespace", namespace)
 
@@ -66,7 +66,7 @@ class Insiders:
             version, insiders = self._known[namespace]
             if version == trust.version:
                 return insiders
-        nodes = (key for key, standing in trust.standings.items() if not standing.is_client)
+        nodes = (key for key, invitee in trust.invitees.items() if not invitee.is_client)
         insiders = frozenset(node for node in nodes if may_read(trust, node, namespace))
         self._known[namespace] = (trust.version, insiders)
         return insiders

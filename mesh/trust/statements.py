@@ -9,8 +9,8 @@
 Each line names a key and what it may sign. The spare key creates the mesh, and is then needed only to replace an
 administrator's key. A ticket is a key pair that is made for one invitation, and given to the invited user.
 
-A statement depends only on statements with a lower ``Signed.order``. A statement that ends a right has a cut: the
-positions in logs up to which writes still count (``cut.py``).
+A statement depends only on statements with a lower ``Signed.order``. A statement that ends a right has a cutoff: the
+positions in logs up to which writes still count (``cutoff.py``).
 """
 
 from __future__ import annotations

@@ -42,17 +42,17 @@ from mesh.trust.statements import (
 
 NEVER_MS = 1 << 46  # after every date in a statement
 USES_MAX = 8  # keys that are recorded for one invitation; the second is reported, and those beyond are not members
-REPLICA_KEYS_MAX = 1000  # the most keys that a replica invitation ever admits; their cut must fit into a revocation
+REPLICA_KEYS_MAX = 1000  # the most keys that a replica invitation ever admits; their cutoff must fit into a revocation
 
 
-class Standing(Struct, frozen=True):
+class Invitee(Struct, frozen=True):
     """The name and role of an invited key. Replicas share their ``name``."""
 
     key: NodeId
     name: str
     role: Role
     ticket: bytes  # identifies the invitation that counts
-    cuts: tuple[bytes, ...]  # the cut of each of its revocations
+    cutoffs: tuple[bytes, ...]  # the cutoff of each of its revocations
     is_replica: bool = False
 
     @property
@@ -62,7 +62,7 @@ class Standing(Struct, frozen=True):
 
     @property
     def is_revoked(self) -> bool:
-        return bool(self.cuts)
+        return bool(self.cutoffs)
 
     @property
     def is_client(self) -> bool:
@@ -71,11 +71,11 @@ class Standing(Struct, frozen=True):
 
 
 class Right(Struct, frozen=True):
-    """A grant. ``cuts`` has the cut of each of its withdrawals, and ``until_ms`` is the date of the first."""
+    """A grant. ``cutoffs`` has the cutoff of each of its withdrawals, and ``until_ms`` is the date of the first."""
 
     id: bytes
     grant: Grant
-    cuts: tuple[bytes, ...]
+    cutoffs: tuple[bytes, ...]
     until_ms: int
 
 
@@ -96,17 +96,19 @@ class Trust:
         self.had_secret = had_secret  # the mesh began with a secret
         self.version = 0  # counts the changes, for caches
         self.on_change = Callbacks[Callable[[list[Signed]], object]]()  # receive the statements that were added
-        self.on_shut_out = Callbacks[Callable[[], object]]()  # members begin or cease to refuse this node as revoked
+        self.on_presumed_revoked = Callbacks[
+            Callable[[], object]
+        ]()  # members begin or cease to refuse this node as revoked
         self._clear()
 
     def _clear(self) -> None:
         self.held: dict[bytes, Signed] = {self.id: self.root}  # by id
-        self.standings: dict[NodeId, Standing] = {}
+        self.invitees: dict[NodeId, Invitee] = {}
         self.issuers: set[NodeId] = set()  # the nodes with the role admin, which renew certificates
         self.private: set[str] = set()  # the private namespaces
         self.private_drops: dict[str, int] = {}  # by space: see ``Privacy``
-        self.privacy_cuts: dict[str, list[bytes]] = {}  # by namespace
-        self.closures: list[bytes] = []  # the cut of each ``Closure``
+        self.privacy_cutoffs: dict[str, list[bytes]] = {}  # by namespace
+        self.closures: list[bytes] = []  # the cutoff of each ``Closure``
         self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}  # the appointment of each key
         # The ids of the statements of each dismissed key that still count.
         self._kept: dict[bytes, frozenset[bytes]] = {}
@@ -131,58 +133,61 @@ class Trust:
     def has_dismissals(self) -> bool:
         return bool(self._kept)
 
-    def standing(self, key: NodeId) -> Standing | None:
+    def invitee(self, key: NodeId) -> Invitee | None:
         """Return the invitee with ``key``, or ``None`` if it is not invited or its statements have not arrived."""
-        return self.standings.get(key)
+        return self.invitees.get(key)
 
     def is_revoked(self, key: NodeId) -> bool:
-        standing = self.standings.get(key)
-        return standing is not None and standing.is_revoked
+        invitee = self.invitees.get(key)
+        return invitee is not None and invitee.is_revoked
 
     def is_member(self, key: NodeId) -> bool:
-        standing = self.standings.get(key)
-        return self.is_mixed if standing is None else not standing.cuts
+        invitee = self.invitees.get(key)
+        return self.is_mixed if invitee is None else not invitee.cutoffs
 
     def may_be_called(self, key: NodeId, name: str) -> bool:
         """Whether the invited node ``key`` may appear as ``name``. A replica cannot take the name of another member."""
         invitation = self.invitation_of(key)
         if name == invitation.name:
             return True
-        is_taken = any(other.name == name and not other.is_revoked for other in self.standings.values())
+        is_taken = any(other.name == name and not other.is_revoked for other in self.invitees.values())
         return invitation.node_name(name) == name and not is_taken
 
     def allows(
         self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
     ) -> bool:
         """Whether ``key`` now has ``access`` to the resource ``name``, which lies in ``namespace``."""
-        return self.permits(self.standings.get(key), kind, name, access, namespace)
+        return self.permits(self.invitees.get(key), kind, name, access, namespace)
 
-    def named(self, name: str) -> Standing:
+    def named(self, name: str) -> Invitee:
         """Return the invitee for a caller that has no key: the member with this name, or else a reader."""
-        valid = (standing for standing in self.standings.values() if standing.name == name and not standing.is_revoked)
-        cuts = tuple(revocation.cut for revocation in self._revocations.get(name, ()) if not revocation.is_for_unused)
-        unknown = Standing(self.root.signer, name, "reader", b"", cuts)
-        return max(valid, key=lambda standing: (ROLES.index(standing.role), standing.key), default=unknown)
+        valid = (invitee for invitee in self.invitees.values() if invitee.name == name and not invitee.is_revoked)
+        cutoffs = tuple(
+            revocation.cut for revocation in self._revocations.get(name, ()) if not revocation.is_for_unused
+        )
+        unknown = Invitee(self.root.signer, name, "reader", b"", cutoffs)
+        return max(valid, key=lambda invitee: (ROLES.index(invitee.role), invitee.key), default=unknown)
 
-    def permits(self, standing: Standing | None, kind: Kind, name: str, access: Access, namespace: str | None) -> bool:
+    def permits(self, invitee: Invitee | None, kind: Kind, name: str, access: Access, namespace: str | None) -> bool:
         """Like ``allows``, for an invitee. None stands for a key that is not invited."""
         is_public = (name if kind == "namespace" else namespace) not in self.private
-        if standing is None:
+        if invitee is None:
             return is_public and self.is_mixed
-        if standing.cuts:
+        if invitee.cutoffs:
             return False
-        if standing.role == "admin" or (is_public and (standing.role == "writer" or access == "read" or self.is_mixed)):
+        if invitee.role == "admin" or (is_public and (invitee.role == "writer" or access == "read" or self.is_mixed)):
             return True
-        if namespace and not is_public and not self.permits(standing, "namespace", namespace, "read", None):
+        if namespace and not is_public and not self.permits(invitee, "namespace", namespace, "read", None):
             return False  # a pattern such as "*" for spaces must not reach into a private namespace
         return any(
-            not right.cuts and right.grant.covers(kind, name, access, namespace) for right in self.rights(standing.name)
+            not right.cutoffs and right.grant.covers(kind, name, access, namespace)
+            for right in self.rights(invitee.name)
         )
 
     def grants(self, key: NodeId) -> tuple[Right, ...]:
         """The ``rights`` of the name that ``key`` has."""
-        standing = self.standings.get(key)
-        return () if standing is None else self.rights(standing.name)
+        invitee = self.invitees.get(key)
+        return () if invitee is None else self.rights(invitee.name)
 
     def names(self, key: NodeId) -> list[str]:
         """The name that ``key`` has, and those of its other invitations."""
@@ -190,7 +195,7 @@ class Trust:
 
     def keys(self, name: str) -> list[NodeId]:
         """The keys that have or had ``name``."""
-        return sorted(key for key in self.standings if name in self.names(key))
+        return sorted(key for key in self.invitees if name in self.names(key))
 
     def grants_so_far(self, key: NodeId) -> list[Right]:
         """Return the grants of all names that ``key`` has had, since its writes stay valid after a change of name."""
@@ -213,9 +218,9 @@ class Trust:
                 others = [other for other in withdrawals if other.includes(given[other.grant], given[id])]
                 until_ms = min((withdrawal.before_ms for withdrawal in (*own, *others)), default=NEVER_MS)
                 # A withdrawal that names this grant takes precedence over those that only include it. Otherwise each
-                # later withdrawal could lower the cut of an old grant.
-                cuts = sorted(withdrawal.cut for withdrawal in own or others)
-                return Right(id, given[id], tuple(cuts), until_ms)
+                # later withdrawal could lower the cutoff of an old grant.
+                cutoffs = sorted(withdrawal.cut for withdrawal in own or others)
+                return Right(id, given[id], tuple(cutoffs), until_ms)
 
             self._rights[name] = tuple(map(right, sorted(given)))
         return self._rights.get(name, ())
@@ -245,7 +250,7 @@ class Trust:
 
     def invitation_of(self, key: NodeId) -> Invitation:
         """The invitation that counts for an invited key."""
-        return self.invitation(self.standings[key].ticket)
+        return self.invitation(self.invitees[key].ticket)
 
     def users(self, ticket: bytes) -> list[NodeId]:
         """Return the keys that have accepted an invitation. Only replicas or a partition make them several."""
@@ -253,11 +258,11 @@ class Trust:
 
     def joined_ms(self, key: NodeId) -> int:
         """Return when an invited key claims to have accepted its invitation, but no time before that was issued."""
-        ticket = self.standings[key].ticket
+        ticket = self.invitees[key].ticket
         return max(cast(Acceptance, self._uses[ticket][key].statement).at_ms, self.invitation(ticket).issued_ms)
 
-    def cuts(self, invitation: Invitation, key: NodeId | None = None) -> list[bytes]:
-        """The cut of each revocation that ends ``invitation`` for ``key``, or for a new key."""
+    def cutoffs(self, invitation: Invitation, key: NodeId | None = None) -> list[bytes]:
+        """The cutoff of each revocation that ends ``invitation`` for ``key``, or for a new key."""
         return [
             revocation.cut
             for revocation in self._revocations.get(invitation.name, ())
@@ -275,17 +280,17 @@ class Trust:
 
     def witness(self, key: NodeId) -> Signed | None:
         """The ``Witness`` for the present invitation of ``key``."""
-        standing = self.standings.get(key)
-        return None if standing is None else self._witnesses.get(standing.ticket, {}).get(key)
+        invitee = self.invitees.get(key)
+        return None if invitee is None else self._witnesses.get(invitee.ticket, {}).get(key)
 
     def is_certified(self, key: NodeId) -> bool:
         """Whether the ``certificate`` of ``key`` is for its present invitation."""
         certificate = self.certificate(key)
-        return certificate is not None and cast(Certificate, certificate.statement).ticket == self.standings[key].ticket
+        return certificate is not None and cast(Certificate, certificate.statement).ticket == self.invitees[key].ticket
 
     def end_ms(self, key: NodeId) -> int | None:
         """When the links of ``key`` end, unless it is renewed. None for an issuer, and in a mesh without one."""
-        if not self.issuers or key in self.issuers or key not in self.standings:
+        if not self.issuers or key in self.issuers or key not in self.invitees:
             return None
         certificate = self.certificate(key)
         if certificate is not None:
@@ -296,7 +301,7 @@ class Trust:
 
     def ends_of_issuers(self) -> list[bytes]:
         """The revocations of all issuers, and the appointments of their signers. Empty while an issuer is left."""
-        names = {other.name for other in self.standings.values() if other.role == "admin" and not other.is_client}
+        names = {other.name for other in self.invitees.values() if other.role == "admin" and not other.is_client}
         if self.issuers or not names:
             return []
         statements = set()
@@ -308,18 +313,18 @@ class Trust:
 
     def describe(self, key: NodeId) -> dict[str, Any]:
         """The role of ``key`` and the end of its certificate, as plain values."""
-        standing = self.standings.get(key)
-        role = None if standing is None else standing.role
+        invitee = self.invitees.get(key)
+        role = None if invitee is None else invitee.role
         is_revoked = self.is_revoked(key)
         return {"role": role, "revoked": is_revoked, "ends_ms": None if is_revoked else self.end_ms(key)}
 
     def chain(self, key: NodeId) -> list[bytes]:
         """The statements that lead from the charter to the membership of ``key``."""
-        standing = self.standings.get(key)
-        if standing is None:
+        invitee = self.invitees.get(key)
+        if invitee is None:
             return []
-        invitation = self.invitations[standing.ticket]
-        links = (self._admins[invitation.signer], invitation, self._uses[standing.ticket][key])
+        invitation = self.invitations[invitee.ticket]
+        links = (self._admins[invitation.signer], invitation, self._uses[invitee.ticket][key])
         return [signed.raw for signed in links if signed is not self.root]
 
     # -- the set -----------------------------------------------------------------------------------------------------
@@ -371,9 +376,9 @@ class Trust:
             case Acceptance(key, _, consent):
                 return signer in self.invitations and verify(self.suite, key, CONSENT, self.id, signer, consent)
             case Certificate(key):
-                return key in self.standings and signer in self.standings and self.standings[signer].role == "admin"
+                return key in self.invitees and signer in self.invitees and self.invitees[signer].role == "admin"
             case Witness(key, ticket):
-                is_node = signer in self.standings and not self.standings[signer].is_client
+                is_node = signer in self.invitees and not self.invitees[signer].is_client
                 return is_node and signer != key and key in self._uses.get(ticket, ())
             case _:
                 return signer in self._admins and not self.is_void(signed)
@@ -407,13 +412,13 @@ class Trust:
             case Withdrawal(grant):
                 self._withdrawals.setdefault(grant, []).append(statement)
                 self._rights.clear()
-            case Privacy(namespace, cut, dropped):
+            case Privacy(namespace, cutoff, dropped):
                 for space, count in dropped:
                     self.private_drops[space] = max(count, self.private_drops.get(space, 0))
-                self.privacy_cuts.setdefault(namespace, []).append(cut)
+                self.privacy_cutoffs.setdefault(namespace, []).append(cutoff)
                 self.private.add(namespace)
-            case Closure(cut):
-                self.closures = sorted((*self.closures, cut))
+            case Closure(cutoff):
+                self.closures = sorted((*self.closures, cutoff))
             case _:
                 assert_never(statement)
         return True
@@ -446,12 +451,12 @@ class Trust:
     def _update(self, key: NodeId) -> None:
         """Compute the name and role of ``key`` again."""
         invitations = [self.invitation(ticket) for ticket in self._tickets[key]]
-        # The highest role counts, since a lower one would undo writes without a cut.
+        # The highest role counts, since a lower one would undo writes without a cutoff.
         best = max(invitations, key=lambda invitation: invitation.rank)
-        cuts = tuple(sorted({cut for invitation in invitations for cut in self.cuts(invitation, key)}))
+        cutoffs = tuple(sorted({cutoff for invitation in invitations for cutoff in self.cutoffs(invitation, key)}))
         is_replica = isinstance(best, ReplicaInvitation)
-        self.standings[key] = standing = Standing(key, best.name, best.role, best.ticket, cuts, is_replica)
-        if standing.role == "admin" and not standing.is_revoked and not standing.is_client:
+        self.invitees[key] = invitee = Invitee(key, best.name, best.role, best.ticket, cutoffs, is_replica)
+        if invitee.role == "admin" and not invitee.is_revoked and not invitee.is_client:
             self.issuers.add(key)
         else:
             self.issuers.discard(key)

@@ -19,7 +19,7 @@ WITNESSES_MAX = 12  # the longest chain, which fills half of a credential
 
 def better_witness(trust: Trust, me: NodeId, peer: NodeId) -> Witness | None:
     """Return what ``me`` should sign for its neighbour ``peer``, unless a member as senior has done so."""
-    own = Witness(peer, trust.standings[peer].ticket, trust.joined_ms(me))
+    own = Witness(peer, trust.invitees[peer].ticket, trust.joined_ms(me))
     held = trust.witness(peer)
     if held is not None and cast(Witness, held.statement).since_ms <= own.since_ms:
         return None
@@ -52,8 +52,8 @@ def is_witnessed(trust: Trust, key: NodeId, ticket: bytes, chain: Sequence[bytes
         if position == 0 and witness.ticket != ticket:
             return False
         subject = signed.signer
-        standing = trust.standing(subject)
-        if standing is not None:
+        invitee = trust.invitee(subject)
+        if invitee is not None:
             # A member cannot vouch for its own further invitation.
-            return key != subject and not standing.is_revoked and not standing.is_client
+            return key != subject and not invitee.is_revoked and not invitee.is_client
     return False

@@ -46,9 +46,9 @@ def statements() -> list[bytes]:
 def statement(raw: bytes) -> None:
     """As they come, and signed by an issuer, which can make nothing but certificates."""
     trust, body = _trust(*MEMBERS), raw[96:]
-    before = dict(trust.standings)
+    before = dict(trust.invitees)
     added = trust.add([ISSUER.id + ISSUER.sign(PURPOSE, trust.id, body) + body])
-    assert all(isinstance(each.statement, Certificate) for each in added) and trust.standings == before
+    assert all(isinstance(each.statement, Certificate) for each in added) and trust.invitees == before
     assert not trust.add([raw]) or raw in statements()
     trust.describe(HALL.id)
 
@@ -76,4 +76,4 @@ def credential(raw: bytes) -> None:
     with suppress(HandshakeError):
         gate.check(HALL.id, raw or b"\0", dialed=False, is_for_client=False)
         assert set(MEMBERS[-2:]) <= set(read_credential(raw).chain)
-    assert HALL.id not in gate.trust.standings
+    assert HALL.id not in gate.trust.invitees

@@ -16,7 +16,7 @@ from mesh.protocol.record import sign
 from mesh.protocol.stack import Stack, StackConfig
 from mesh.transport.base import MILLISECOND, SECOND, Hint
 from mesh.transport.config import DialerConfig
-from mesh.transport.discovery.lan_multicast_core import VOICES
+from mesh.transport.discovery.lan_multicast_core import RESPONDERS
 from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
 from mesh.transport.identity import Identity
 from mesh.transport.timeouts import STEPS, Countdown
@@ -214,7 +214,7 @@ def test_few_members_answer_by_mdns_even_if_all_were_announced_before_they_joine
         core.on_question(20 * SECOND, is_probe=True)
     size = len(cores)
     datagrams = sum(len(core.due(21 * SECOND)) for core in cores)
-    assert 0 < datagrams <= 2 * VOICES
+    assert 0 < datagrams <= 2 * RESPONDERS
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -299,4 +299,4 @@ def test_of_a_large_mesh_a_few_answer_and_each_asks_the_less_often() -> None:
     for _ in range(30):
         now = one.next_ask_ns
         one.ask(now)
-    assert one.next_ask_ns - now >= 0.75 * ASK_SLOWEST_NS * size // lan_multicast_core.VOICES
+    assert one.next_ask_ns - now >= 0.75 * ASK_SLOWEST_NS * size // lan_multicast_core.RESPONDERS

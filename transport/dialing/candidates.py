@@ -71,7 +71,7 @@ class Candidate(Struct, eq=False):
         return self.node is None and self.is_lasting and self.resolved is not None
 
     @property
-    def is_mere_hint(self) -> bool:
+    def is_speculative(self) -> bool:
         """Whether this is a known node to which neither the overlay nor a message needs a link."""
         return self.node is not None and not (self.is_wanted or self.is_demanded)
 

@@ -119,7 +119,7 @@ class DialRounds:
         return self._rounds.get(key)
 
     @property
-    def is_crowded(self) -> bool:
+    def is_saturated(self) -> bool:
         """Whether a round for a speculative candidate would have to queue."""
         return self.dials >= self._dials_max or self._hinted_dials >= self._hinted_max
 
@@ -129,7 +129,7 @@ class DialRounds:
 
     def shed_hints(self, keep: int) -> list[Candidate]:
         """Cancel the rounds for speculative candidates, except for the first ``keep``, and return their candidates."""
-        hinted = [round for round in self._rounds.values() if round.candidate.is_mere_hint]
+        hinted = [round for round in self._rounds.values() if round.candidate.is_speculative]
         # A candidate is deferred only once, so a steady stream of hints cannot starve it.
         surplus = [round for round in hinted[keep:] if not (round.candidate.was_deferred or round.is_committed)]
         for round in surplus:

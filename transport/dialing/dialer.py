@@ -151,7 +151,7 @@ class Dialer:
         """Whether a dial would only find a member that the overlay already knows."""
         if candidate.node is None:
             return candidate.resolved is not None and self._is_served(candidate.resolved)
-        return candidate.is_mere_hint and self._is_served(candidate.node)
+        return candidate.is_speculative and self._is_served(candidate.node)
 
     def _is_full(self) -> bool:
         return len(self._links) >= self._config.open_links_max
@@ -484,7 +484,7 @@ class Dialer:
             self._on_seed(peer)
         # The overlay may have learned of this node during the handshake. A given address is known to all nodes, so a
         # needless link there would soon be evicted. Any other saves a dial if the overlay lacks links.
-        if self._is_redundant(candidate) and not (candidate.is_mere_hint and self._lacks_links()):
+        if self._is_redundant(candidate) and not (candidate.is_speculative and self._lacks_links()):
             self._rounds.stop(candidate.key)
             self._schedule.start(candidate)
             return ""

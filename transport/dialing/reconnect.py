@@ -26,7 +26,7 @@ from .dial_attempts import DialRounds
 
 # The delay of a speculative dial while all dial slots are busy. When a large mesh starts, most of the hinted nodes are
 # known members by then, and need no dial.
-CROWD_NS = 50 * MILLISECOND
+HINT_DELAY_NS = 50 * MILLISECOND
 SERVED_NS = 2 * SECOND  # how often it is checked that the member at a given address is still present
 LIVE = ("scout", "mdns")  # sources whose hints show that the node is running right now
 _LASTING = ("bootstrap", "known")  # sources whose addresses are retried without limit
@@ -49,7 +49,7 @@ class DialSchedule:
         self._is_denied = is_denied
         self._is_redundant = is_redundant  # whether a candidate is not worth a dial at present
         self._is_closed = False
-        self._crowd_until = 0  # speculative dials before this time are deferred
+        self._defer_until = 0  # speculative dials before this time are deferred
         self._spread_ns = spread_ns  # see ``Dialer``
         self._waiting: dict[Candidate, None] = {}  # discovered nodes that wait for the dials in progress, oldest first
         self._waiting_timer: Timer | None = None
@@ -92,15 +92,15 @@ class DialSchedule:
         now = self._env.mono()
         if known is not None and now < candidate.ignores_hints_until_ns:
             return
-        if candidate.is_mere_hint and self._is_redundant(candidate):
+        if candidate.is_speculative and self._is_redundant(candidate):
             return
-        if source in LIVE and candidate.is_mere_hint and (spread_ns := self._spread_ns(source, now)):
+        if source in LIVE and candidate.is_speculative and (spread_ns := self._spread_ns(source, now)):
             # A repeated hint draws no second time, or the earliest of many draws would count.
             earliest = max(now, candidate.ended_ns + round(self._config.hint_gap_s * SECOND))
             if candidate.next_ns is None or candidate.next_ns > earliest + spread_ns:
                 self.start_at(candidate, earliest + self._rng.randrange(spread_ns), sooner=True)
         elif known is None or not known_addresses.issuperset(addresses):
-            if (self._rounds.is_crowded or self._crowd_until > now) and candidate.is_mere_hint:
+            if (self._rounds.is_saturated or self._defer_until > now) and candidate.is_speculative:
                 self._defer_hints(candidate, now)
             else:
                 self.start(candidate)
@@ -110,11 +110,11 @@ class DialSchedule:
 
     def _defer_hints(self, newest: Candidate, now: int) -> None:
         """Postpone ``newest``, and all but a few of the hints that are being dialed."""
-        self._crowd_until = now + CROWD_NS
+        self._defer_until = now + HINT_DELAY_NS
         for candidate in (newest, *self._rounds.shed_hints(self._config.crowd_dials)):
             candidate.was_deferred = True
             candidate.ended_ns = now  # so that a repeated hint does not start it sooner
-            self.start_at(candidate, now + CROWD_NS, sooner=True)
+            self.start_at(candidate, now + HINT_DELAY_NS, sooner=True)
 
     # -- timers ------------------------------------------------------------------------------------------------------
 
@@ -157,7 +157,7 @@ class DialSchedule:
     def _has_to_wait(self, candidate: Candidate) -> bool:
         """Whether dials in progress, here or on the node that was discovered, may make this one needless."""
         sources = [source for source in LIVE if source in candidate.sources]
-        if not sources or not candidate.is_mere_hint or candidate.failures:
+        if not sources or not candidate.is_speculative or candidate.failures:
             return False
         is_heard_by_many = any(self._spread_ns(source, self._env.mono()) for source in sources)
         return is_heard_by_many or bool(self._waiting) or self._has_enough_dials()
@@ -168,7 +168,7 @@ class DialSchedule:
     def _arm_waiting(self) -> None:
         # No event shows that a host is silent, so this needs a timer. On a busy loop, it lasts as long as a join.
         if self._waiting and self._waiting_timer is None:
-            self._waiting_timer = Countdown.in_env(self._env, CROWD_NS, self._start_waiting)
+            self._waiting_timer = Countdown.in_env(self._env, HINT_DELAY_NS, self._start_waiting)
 
     def _start_waiting(self) -> None:
         self._waiting_timer = None

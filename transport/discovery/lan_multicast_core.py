@@ -8,7 +8,7 @@ Every datagram is an
               signature  the node's, for the purpose "scout", over the body
 
 In a large mesh, nodes ask less often, and answer only a random sample of the queries. The total traffic thus stays
-near that of a mesh of ``VOICES`` nodes. Otherwise a thousand nodes would exchange 100,000 datagrams a second.
+near that of a mesh of ``RESPONDERS`` nodes. Otherwise a thousand nodes would exchange 100,000 datagrams a second.
 
 Only the handshake authenticates a peer, so a replayed or relayed datagram causes at worst a failed dial. A hint has the
 datagram's source address and the announced port. For a host with many interfaces, that selects one that works.
@@ -47,7 +47,7 @@ HINT_AGAIN_NS = SECOND  # the least time between equal hints
 CROSSED_NS = 100 * MILLISECOND
 VERIFIES_PER_S = 500  # at 40 us each, strangers can use at most 2 % of a core
 ANSWERS_PER_S = 200
-VOICES = 16  # nodes of a large mesh that answer on average; the chance that none does is 1 in 9 million (guess)
+RESPONDERS = 16  # nodes of a large mesh that answer on average; the chance that none does is 1 in 9 million (guess)
 REMEMBERED = 512  # entries in each cache, which take about 100 KB in all
 
 K = TypeVar("K", bound=Hashable)
@@ -55,9 +55,9 @@ V = TypeVar("V")
 Key32: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
-def is_voice(node: NodeId, size: int) -> bool:
-    """Whether ``node`` is among the about ``VOICES`` nodes that announce a mesh of ``size``. Its id decides."""
-    return size <= VOICES or int.from_bytes(node[:8], "big") * size < VOICES << 64
+def is_responder(node: NodeId, size: int) -> bool:
+    """Whether ``node`` is among the about ``RESPONDERS`` nodes that announce a mesh of ``size``. Its id decides."""
+    return size <= RESPONDERS or int.from_bytes(node[:8], "big") * size < RESPONDERS << 64
 
 
 class Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -132,13 +132,13 @@ class LanMulticastCore:
         """Return the query to send on every interface, or b"" to skip it, and schedule the next one."""
         self._asked += 1
         size = self._announcement.size()
-        crowd = max(VOICES, size)
+        nodes = max(RESPONDERS, size)
         slowest_ns = int(self._announcement.interval_s * SECOND) if size > 1 else ASK_SLOWEST_NS
         # The quick repeats help the first nodes of a mesh. A node that has already found a large one skips them.
-        is_skipped = self._asked > 1 and crowd > VOICES and now < self._started_ns + SECOND
-        if crowd > VOICES:
+        is_skipped = self._asked > 1 and nodes > RESPONDERS and now < self._started_ns + SECOND
+        if nodes > RESPONDERS:
             # The wide jitter keeps nodes that started together from asking together again.
-            self._next_ask_ns = now + SECOND + int(slowest_ns * self._rng.uniform(0, 1.75)) * crowd // VOICES
+            self._next_ask_ns = now + SECOND + int(slowest_ns * self._rng.uniform(0, 1.75)) * nodes // RESPONDERS
         elif self._asked < len(ASK_AT_NS):
             self._next_ask_ns = max(now, self._started_ns + ASK_AT_NS[self._asked])
         else:
@@ -211,12 +211,12 @@ class LanMulticastCore:
     def _is_sampled(self, now: int) -> bool:
         """Decide at random whether to handle a query. A small mesh handles all, unless many arrive at once."""
         size = self._announcement.size()
-        if size <= VOICES:
+        if size <= RESPONDERS:
             # While a large mesh starts, its size is not known yet. Estimate it from the recent verifications. They
             # count only the sampled queries, so the probability must fall steeply.
-            crowd = self._verifies.taken(now) // 2
-            return crowd <= VOICES or self._rng.random() * crowd**8 < VOICES**8
-        return self._rng.random() * size < VOICES
+            nodes = self._verifies.taken(now) // 2
+            return nodes <= RESPONDERS or self._rng.random() * nodes**8 < RESPONDERS**8
+        return self._rng.random() * size < RESPONDERS
 
     def _make(self, kind: int, echo: bytes) -> bytes:
         own = self._announcement

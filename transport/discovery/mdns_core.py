@@ -13,7 +13,7 @@ import enum
 from random import Random
 
 from ..base import MILLISECOND, SECOND, Announcement
-from .lan_multicast_core import VOICES, is_voice
+from .lan_multicast_core import RESPONDERS, is_responder
 
 PROBES = 3
 PROBE_NS = 250 * MILLISECOND  # between probes (section 8.1), and between the answers to them (section 6)
@@ -30,7 +30,7 @@ SILENT_NS = 5 * SECOND  # between a silent node's checks whether the mesh has sh
 ANNOUNCEMENTS = 2  # without a question (section 8.3)
 # Every node reads every answer. So in a large mesh, a node sends a burst of answers, and then one in this time on
 # average. All responders together still answer as often as a new node probes.
-PACE_NS = VOICES * PROBE_NS
+PACE_NS = RESPONDERS * PROBE_NS
 BURST = 2 * PROBES
 REREAD_NS = 30 * SECOND  # guess: for this long, a node of a large mesh skips the repeats of an answer
 READ_MAX = 64  # answers that are remembered for that; the oldest is dropped first
@@ -134,7 +134,7 @@ class MdnsCore:
         self._probes_left -= 1
         self._asked = 1  # together they are the first question
         self._ask_at = now + (PROBE_NS if self._probes_left else ASK_AGAIN_NS[0])
-        return [MdnsMessage.PROBE] if is_first or self._is_voice() else []
+        return [MdnsMessage.PROBE] if is_first or self._is_responder() else []
 
     def _ask(self, now: int) -> list[MdnsMessage]:
         self._asked += 1
@@ -146,10 +146,10 @@ class MdnsCore:
         if now - self._known_since > KNOWN_NS:
             self.known.clear()
             self._known_since = now
-        return [MdnsMessage.QUESTION] if self._asked == 1 or self._is_voice() else []
+        return [MdnsMessage.QUESTION] if self._asked == 1 or self._is_responder() else []
 
     def _announce(self, now: int) -> bool:
-        if not self._is_voice():
+        if not self._is_responder():
             self._announce_at = now + SILENT_NS
             return False
         self.is_announced = True
@@ -162,11 +162,11 @@ class MdnsCore:
         return True
 
     def _is_large(self) -> bool:
-        return self._announcement.size() > VOICES
+        return self._announcement.size() > RESPONDERS
 
-    def _is_voice(self) -> bool:
+    def _is_responder(self) -> bool:
         """Whether this node is among the few that use mDNS in a large mesh.
 
         That it has announced itself does not count. In an overloaded mesh, every node does so before it has joined.
         """
-        return is_voice(self._announcement.node, self._announcement.size())
+        return is_responder(self._announcement.node, self._announcement.size())

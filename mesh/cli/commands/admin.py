@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from mesh.transport.identity import NodeId
     from mesh.trust.admin_key import AdminKey
     from mesh.trust.statements import Role
-    from mesh.trust.trust import Standing, Trust
+    from mesh.trust.trust import Invitee, Trust
 
 SKEW_MS_MAX = 60_000  # between this machine's clock and the node's
 
@@ -194,16 +194,16 @@ def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
     (trust := Trust(statements[0])).add(statements)
     rows = [
         {"name": each.name, "id": str(key), "kind": _kind(each), **trust.describe(key)}
-        for key, each in sorted(trust.standings.items(), key=lambda pair: (pair[1].name, pair[0]))
+        for key, each in sorted(trust.invitees.items(), key=lambda pair: (pair[1].name, pair[0]))
     ]
     shown = [{**row, "id": row["id"][:8], **role_cells(row)} for row in rows]
     Output(json=as_json).table(shown, ("name", "kind", "id", "role", "ends"), full=rows)
 
 
-def _kind(standing: Standing) -> str:
-    if standing.is_client:
+def _kind(invitee: Invitee) -> str:
+    if invitee.is_client:
         return "client"
-    return "replica" if standing.is_replica else "node"
+    return "replica" if invitee.is_replica else "node"
 
 
 def role_cells(row: dict[str, Any]) -> dict[str, Any]:
@@ -334,7 +334,7 @@ def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: 
 
 def _spare_renamed(name: str, trust: Trust) -> None:
     """The revocation of a name ends each key that has used an invitation for it, whatever that is called now."""
-    users = [trust.standings[key] for key in trust.keys(name) if not trust.is_revoked(key)]
+    users = [trust.invitees[key] for key in trust.keys(name) if not trust.is_revoked(key)]
     if others := sorted({each.name for each in users} - {name}):
         remedy = f"to remove that member: gossamer revoke {shlex.quote(others[0])}"
         if ids := [each.key.short for each in users if each.name == name]:
@@ -345,8 +345,8 @@ def _spare_renamed(name: str, trust: Trust) -> None:
 
 def _replica_id(name: str, trust: Trust, client: Any) -> str | None:
     """Return the id of the replica that is listed as ``name``. Only the list of members has the names of replicas."""
-    replicas = {str(key) for key, each in trust.standings.items() if each.is_replica and not each.is_revoked}
-    if not replicas or any(each.name == name and not each.is_revoked for each in trust.standings.values()):
+    replicas = {str(key) for key, each in trust.invitees.items() if each.is_replica and not each.is_revoked}
+    if not replicas or any(each.name == name and not each.is_revoked for each in trust.invitees.values()):
         return None
     rows = [row for row in client.ask("members") if row["name"] == name and row["id"] in replicas]
     if len(rows) > 1:
@@ -357,7 +357,7 @@ def _replica_id(name: str, trust: Trust, client: Any) -> str | None:
 
 def _report_open_invitation(trust: Trust, revoked: NodeId) -> None:
     invitation = trust.invitation_of(revoked)
-    if trust.standings[revoked].is_replica and not trust.cuts(invitation):
+    if trust.invitees[revoked].is_replica and not trust.cutoffs(invitation):
         complain(
             "its invitation still admits new replicas",
             f"if that has leaked: gossamer revoke {shlex.quote(invitation.name)} --unused, and then invite them again",
@@ -365,12 +365,12 @@ def _report_open_invitation(trust: Trust, revoked: NodeId) -> None:
 
 
 def _keys_with_id(id: str, trust: Trust) -> list[NodeId]:
-    return [each for each in trust.standings if id.lower() in (str(each), each.short)]
+    return [each for each in trust.invitees if id.lower() in (str(each), each.short)]
 
 
 def _unused_name(name: str, trust: Trust) -> str:
     if not trust.keys(name) and (keys := _keys_with_id(name, trust)):
-        remedy = f"to end unused invitations: gossamer revoke {shlex.quote(trust.standings[keys[0]].name)} --unused"
+        remedy = f"to end unused invitations: gossamer revoke {shlex.quote(trust.invitees[keys[0]].name)} --unused"
         why = f"--unused takes a name, and {name} is the id of a member; nothing was revoked"
         raise Misused(why, f"{remedy}. To remove that member, leave out --unused")
     return name
@@ -379,7 +379,7 @@ def _unused_name(name: str, trust: Trust) -> str:
 def _resolve(member: str, trust: Trust) -> str | NodeId:
     from mesh.cli.input.spelling import choices
 
-    names = sorted({each.name for each in trust.standings.values()})
+    names = sorted({each.name for each in trust.invitees.values()})
     _spare_renamed(member, trust)
     if member in names:
         return member

@@ -50,7 +50,7 @@ def _check(text: str, what: str) -> None:
 
 
 def _valid(trust: Trust, name: str) -> list[Right]:
-    return [each for each in trust.rights(name) if not each.cuts]
+    return [each for each in trust.rights(name) if not each.cutoffs]
 
 
 def _report_overlaps(trust: Trust, name: str, named: list[tuple[Kind, str]], access: Access) -> None:
@@ -79,7 +79,7 @@ def _report_role(trust: Trust, name: str, named: list[tuple[Kind, str]]) -> None
 
 def _name_of_replicas(trust: Trust, name: str) -> str | None:
     """Return the name of the invitation whose replicas may be called ``name``."""
-    replicas = (each for each in trust.standings.values() if each.is_replica and not each.is_revoked)
+    replicas = (each for each in trust.invitees.values() if each.is_replica and not each.is_revoked)
     return next((each.name for each in replicas if name.startswith(f"{each.name}-")), None)
 
 
@@ -133,7 +133,7 @@ def give(
         complain(f"this applies only to the exact name {name!r}", "give the grant to each name")
     elif not trust.keys(name) and (shared := _name_of_replicas(trust, name)):
         complain(f"if {name} is a replica, this does not apply to it", f"give the grant to all of them, as {shared}")
-    elif all(each.name != name for each in trust.standings.values()):
+    elif all(each.name != name for each in trust.invitees.values()):
         complain(f"no member or client is called {name} yet", "that is expected for a gateway or dashboard user")
     if read_only:
         _report_role(trust, name, named)

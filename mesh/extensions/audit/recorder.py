@@ -94,8 +94,8 @@ class Recorder:
 
     def _name(self, key: NodeId) -> str | None:
         """The name in its invitation, which a member cannot choose."""
-        standing = self._context.rights.trust and self._context.rights.trust.standing(key)
-        return standing.name if standing else None
+        invitee = self._context.rights.trust and self._context.rights.trust.invitee(key)
+        return invitee.name if invitee else None
 
     def _on_statements(self, added: list[Signed]) -> None:
         for each in added:

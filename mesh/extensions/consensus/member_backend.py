@@ -307,7 +307,7 @@ class MemberBackend(Backend):
                     subscriptions.callback(self._context.space(CHOICES).on_change(check, "choices").cancel)
                     if guard is not None:
                         subscriptions.callback(guard.on_change.add(check))
-                        subscriptions.callback(guard.on_shut_out.add(check))
+                        subscriptions.callback(guard.on_presumed_revoked.add(check))
                     return await anext(watched)
         except TimeoutError:
             if not interruption.expired():

@@ -37,7 +37,7 @@ class TasksExtension(Extension):
             self._runners: dict[Runner, None] = {}
             context.rights.on_change.add(self._on_rights)
             if context.rights.guard is not None:
-                context.rights.guard.on_shut_out.add(self._on_rights)
+                context.rights.guard.on_presumed_revoked.add(self._on_rights)
         else:
             context.extension(RecordsExtension).user = self
             context.serve(FORWARD, self.on_forward)

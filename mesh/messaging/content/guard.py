@@ -20,10 +20,10 @@ from mesh.base.errors import AccessDenied
 from mesh.protocol.facts import Fact, RightDenied
 from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import SHUT_OUT, Need, topic_need
+from mesh.trust.policy import PRESUMED_REVOKED, Need, topic_need
 from mesh.trust.principal import Principal
 from mesh.trust.statements import ROLES
-from mesh.trust.trust import Standing, Trust
+from mesh.trust.trust import Invitee, Trust
 
 Who: TypeAlias = NodeId | str
 """The key of a member or a client, or the name under which a gateway or the page knows its caller."""
@@ -52,28 +52,28 @@ class Guard:
         self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))
         self._repeats: dict[tuple[str, str], int] = {}  # the repeats of recent denials, by caller and action
         self._timer: Timer | None = None
-        self._is_shut_out = False
-        self.on_shut_out = trust.on_shut_out  # when ``is_shut_out`` changes
+        self._is_presumed_revoked = False
+        self.on_presumed_revoked = trust.on_presumed_revoked  # when ``is_presumed_revoked`` changes
 
     @property
-    def is_shut_out(self) -> bool:
+    def is_presumed_revoked(self) -> bool:
         """Whether members refuse this node as revoked, so that what it accepts would reach none of them."""
-        return self._is_shut_out
+        return self._is_presumed_revoked
 
-    @is_shut_out.setter
-    def is_shut_out(self, is_out: bool) -> None:
-        if is_out != self._is_shut_out:
-            self._is_shut_out = is_out
-            self.on_shut_out()
+    @is_presumed_revoked.setter
+    def is_presumed_revoked(self, is_out: bool) -> None:
+        if is_out != self._is_presumed_revoked:
+            self._is_presumed_revoked = is_out
+            self.on_presumed_revoked()
 
     @property
     def is_out(self) -> bool:
         """Whether this node holds its own revocation, or is presumed revoked."""
-        return self._is_shut_out or self._trust.is_revoked(self.me)
+        return self._is_presumed_revoked or self._trust.is_revoked(self.me)
 
     def member_denial(self, action: str) -> AccessDenied | None:
         """Return the error for ``action`` if this node is revoked or presumed revoked."""
-        return AccessDenied(self._trust.standings[self.me].name, action, SHUT_OUT) if self.is_out else None
+        return AccessDenied(self._trust.invitees[self.me].name, action, PRESUMED_REVOKED) if self.is_out else None
 
     def require_member(self, action: str) -> None:
         """Raise ``AccessDenied`` if this node is revoked or presumed revoked."""
@@ -84,11 +84,11 @@ class Guard:
         """Whether ``who`` has this right now. Nothing is reported."""
         return self._decided(who, need, self._trust.version)
 
-    def _standing(self, who: Who) -> Standing | None:
-        return self._trust.named(who) if isinstance(who, str) else self._trust.standing(who)
+    def _invitee(self, who: Who) -> Invitee | None:
+        return self._trust.named(who) if isinstance(who, str) else self._trust.invitee(who)
 
     def _decide(self, who: Who, need: Need, version: int) -> bool:
-        found = self._standing(who)
+        found = self._invitee(who)
         if need.kind is not None:
             return self._trust.permits(found, need.kind, need.name, need.access, need.namespace)
         if found is not None and found.is_revoked:
@@ -102,7 +102,7 @@ class Guard:
         """None if ``who`` has this right. Otherwise the denial is reported."""
         if self._decided(who, need, self._trust.version):
             return None
-        denial = need.denial(who, self._standing(who), self._trust)
+        denial = need.denial(who, self._invitee(who), self._trust)
         self.report(denial.caller, denial.action)
         return denial
 
@@ -110,7 +110,7 @@ class Guard:
         """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
         if (denial := self.denial(self.me if who is None else who, need)) is not None:
             raise denial
-        if self.is_shut_out and who in (None, self.me) and need.access != "read" and need.role != "reader":
+        if self.is_presumed_revoked and who in (None, self.me) and need.access != "read" and need.role != "reader":
             self.require_member(need.action)
 
     def topic(self, topic: str) -> Need:
@@ -127,11 +127,11 @@ class Guard:
         return self._principals(member, acting_for, self._trust.version)
 
     def _principal(self, member: NodeId, acting_for: Who, version: int) -> Principal | None:
-        if (own := self._trust.standing(member)) is None:
+        if (own := self._trust.invitee(member)) is None:
             return None
         if acting_for in ("", member) or own.role == "reader":
             return Principal(own.name, own.role)
-        if (other := self._standing(acting_for)) is None:
+        if (other := self._invitee(acting_for)) is None:
             return None
         return Principal(other.name, min(other.role, own.role, key=ROLES.index), own.name)
 

@@ -149,7 +149,7 @@ class Context:
 NOTHING = Context()
 
 
-class Accompanied:
+class WithMetadata:
     """The base of received messages, which exposes the fields of their metadata."""
 
     __slots__ = ()

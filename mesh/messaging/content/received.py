@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Generic, Literal, TypeVar
 
-from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, Envelope, Trace
+from mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, WithMetadata
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
 
 T = TypeVar("T")
 
 
-class Called(Accompanied):
+class HandlerInput(WithMetadata):
     """The base of the messages and requests that handlers receive."""
 
     __slots__ = ()
@@ -27,7 +27,7 @@ class Called(Accompanied):
 
 
 @dataclass(frozen=True, slots=True)
-class Message(Called, Generic[T]):
+class Message(HandlerInput, Generic[T]):
     """A message from ``node.send`` or ``node.broadcast``. Annotate ``Message[Order]`` to get an ``Order`` as body.
 
     Only durable messages have an ``id``. It stays the same when the message is delivered again. That happens until a
@@ -66,7 +66,7 @@ class Message(Called, Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Request(Called, Generic[T]):
+class Request(HandlerInput, Generic[T]):
     """A request from ``node.request`` or ``node.stream``.
 
     ``deadline`` is the event loop time at which it times out, as ``asyncio.timeout_at`` expects it. It is infinite for

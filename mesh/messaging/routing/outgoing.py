@@ -221,10 +221,10 @@ class Outgoing:
             if not space.done():
                 space.set_result(None)
 
-    def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
+    def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, was_evicted: bool) -> None:
         """Relay or drop the ``frames`` that were still queued in ``lane`` when the link to ``peer`` closed.
 
-        ``is_well`` means that the overlay has evicted the link, so ``peer`` still runs. Requests, replies,
+        ``was_evicted`` means that the overlay has evicted the link, so ``peer`` still runs. Requests, replies,
         cancellations and plain messages are then relayed, in order. They were never sent, so this causes no duplicates.
         Durable messages and streams notice the loss themselves. Plain messages that cannot be sent are counted as
         dropped.
@@ -235,7 +235,7 @@ class Outgoing:
             message = decode(peer, raw)
             if isinstance(message, Send):
                 self.losses.sent[peer, lane] -= 1
-            may_relay = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
+            may_relay = was_evicted and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
             is_sent = may_relay and self.try_send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))
             if not is_sent and isinstance(message, Send):
                 self._drop(DropReason.LINK_ENDED)

@@ -53,7 +53,7 @@ class TopicReaders:
         if envelopes is not None:
             envelopes.on_change.add(lambda _: self._on_rights())
         if guard is not None:
-            guard.on_shut_out.add(self._on_rights)
+            guard.on_presumed_revoked.add(self._on_rights)
 
     @property
     def is_any(self) -> bool:

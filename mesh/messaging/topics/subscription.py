@@ -14,7 +14,7 @@ from mesh.base.bodies import as_type, check_type
 from mesh.base.loggers import escaping_logger
 from mesh.base.messages import ABOUT
 from mesh.messaging.content.body import INVALID, decode_bodies
-from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
+from mesh.messaging.content.metadata import NOTHING, Context, WithMetadata, read_about
 from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND
@@ -54,7 +54,7 @@ class Chunk(msgspec.Struct):
         return self.encoded_bytes + ENTRY_BYTES * len(self.items)
 
 
-class TopicMessage(Accompanied, msgspec.Struct, frozen=True, gc=False):
+class TopicMessage(WithMetadata, msgspec.Struct, frozen=True, gc=False):
     """A message on a topic. It has a trace if it was published inside a handler, or with a ``cause``."""
 
     topic: str

@@ -12,7 +12,7 @@ The answer depends only on the signed statements, and not on a clock, so all mem
 5. When a namespace becomes private, its logs end at that statement's cut, unless their writer was *inside*, which
    means that it had a grant for the namespace. The cut marks those grants, and the log ends with them.
 
-A *cut* is a set of positions in logs, signed by an administrator (``mesh/trust/cut.py``). A member's *own entries* are
+A cutoff is a set of log positions, signed by an administrator (``mesh/trust/cutoff.py``). A member's *own entries* are
 the keys that describe it in the mesh's internal spaces, such as its groups. Even a reader may write those.
 """
 
@@ -31,7 +31,7 @@ from mesh.base.errors import AccessDenied
 from mesh.base.extensions import MANIFESTS
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, NodeId, Origin, fingerprint
-from mesh.trust.cut import Position, position
+from mesh.trust.cutoff import Position, position
 from mesh.trust.policy import namespace_of_space, space_need
 from mesh.trust.trust import Right, Trust
 
@@ -77,9 +77,9 @@ class WriteRights:
         limit = self._limits.get((stream, origin))
         if limit is None:
             limit = self._limit_of_right(stream, origin)
-            standing = self.trust.standing(origin.node)
-            if standing is not None and standing.is_revoked:
-                limit = min(limit, position(standing.cuts, stream, origin))
+            invitee = self.trust.invitee(origin.node)
+            if invitee is not None and invitee.is_revoked:
+                limit = min(limit, position(invitee.cutoffs, stream, origin))
             self._limits[stream, origin] = limit
         return limit
 
@@ -89,10 +89,10 @@ class WriteRights:
         key = origin.node
         title, _ = read_stream(stream)
         if origin.log.startswith(OWN_ENTRIES):
-            return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
+            return UNLIMITED if title in _IS_OWN and key in trust.invitees else 0
         # ``public`` is the limit that the log would have in a public namespace. ``private`` applies the cuts at which
         # its namespace became private.
-        privacy = trust.privacy_cuts.get(namespace_of_space(title) or "", [])
+        privacy = trust.privacy_cutoffs.get(namespace_of_space(title) or "", [])
         if rights := self.grants_of(origin):
             if not _covers(rights, title):
                 return 0
@@ -112,7 +112,7 @@ class WriteRights:
         """Return how far a log counts by those ``rights`` that were valid when its namespace became private."""
         title, _ = read_stream(stream)
         namespace = namespace_of_space(title) or ""
-        privacy = self.trust.privacy_cuts.get(namespace, [])
+        privacy = self.trust.privacy_cutoffs.get(namespace, [])
         marked = [right for right in rights if position(privacy, *_mark(namespace, origin.node, right))]
         inside = (choice for choice in _choices(marked) if _is_inside(choice) and _covers(choice, title))
         return max((self._limit_of_grants(choice, stream, origin, privacy) for choice in inside), default=0)
@@ -124,10 +124,10 @@ class WriteRights:
         therefore listed in the cut as if it were a log, at position 1.
         """
         marks = []
-        for key, standing in self.trust.standings.items():
-            unwithdrawn = (right for right in self.trust.grants(key) if not right.cuts)
+        for key, invitee in self.trust.invitees.items():
+            unwithdrawn = (right for right in self.trust.grants(key) if not right.cutoffs)
             valid = [right for right in unwithdrawn if right.grant.kind in ("space", "namespace")]
-            if not standing.is_client and any(right.grant.covers("namespace", namespace, "read") for right in valid):
+            if not invitee.is_client and any(right.grant.covers("namespace", namespace, "read") for right in valid):
                 marks += [(*_mark(namespace, key, right), 1) for right in valid]
         return marks
 
@@ -159,12 +159,12 @@ class WriteRights:
 
         The role decides even while the former secret is still valid, so that the log stays valid after that.
         """
-        if key not in self.trust.standings or self.trust.is_revoked(key):
+        if key not in self.trust.invitees or self.trust.is_revoked(key):
             return []
         if self._has_role(key, title):
             return [LOG_BEGINS]
         is_private = namespace_of_space(title) in self.trust.private
-        choices = _choices([right for right in self.trust.grants(key) if not right.cuts])
+        choices = _choices([right for right in self.trust.grants(key) if not right.cutoffs])
         covering = (choice for choice in choices if _covers(choice, title))
         granted = [_prefix(choice) for choice in covering if _is_inside(choice) or not is_private]
         return granted or ([OWN_ENTRIES] if title in _IS_OWN else [])
@@ -190,13 +190,13 @@ class WriteRights:
 
     def writes(self, key: NodeId, title: str) -> bool:
         """Whether the node ``key`` writes to all of a space, and so takes part in its garbage collection."""
-        if key not in self.trust.standings:
+        if key not in self.trust.invitees:
             return self.vouches(key, title)
         return self.log_prefixes(key, title) not in ([], [OWN_ENTRIES])
 
     def denial(self, key: NodeId, title: str) -> AccessDenied:
         """Report a denied write of ``key``, and return its error."""
-        denial = space_need(title).denial(key, self.trust.standing(key), self.trust)
+        denial = space_need(title).denial(key, self.trust.invitee(key), self.trust)
         self._on_denied(denial.caller, denial.action)
         return denial
 
@@ -216,7 +216,7 @@ class WriteRights:
         """Return an error if the space is in a private namespace that ``key`` is not in."""
         if namespace_of_space(title) not in self.trust.private or self.reads(key, title):
             return None
-        return space_need(title, "read").denial(key, self.trust.standing(key), self.trust)
+        return space_need(title, "read").denial(key, self.trust.invitee(key), self.trust)
 
     def is_judged(self, key: NodeId) -> bool:
         """Whether the rights of ``key`` are known.
@@ -224,15 +224,15 @@ class WriteRights:
         If its statements may only be missing here, no more of its writes are accepted, but none are undone.
         """
         trust = self.trust
-        return key in trust.standings or bool(trust.closures) or trust.has_dismissals
+        return key in trust.invitees or bool(trust.closures) or trust.has_dismissals
 
     def _has_role(self, key: NodeId, title: str) -> bool:
         role = self._role(key)
         return role == "admin" or (role == "writer" and namespace_of_space(title) not in self.trust.private)
 
     def _role(self, key: NodeId) -> str | None:
-        standing = self.trust.standing(key)
-        return None if standing is None else standing.role
+        invitee = self.trust.invitee(key)
+        return None if invitee is None else invitee.role
 
 
 def _choices(rights: Sequence[Right]) -> Iterator[tuple[Right, ...]]:
@@ -254,7 +254,7 @@ def _mark(namespace: str, key: NodeId, right: Right) -> tuple[str, Origin]:
 
 
 def _end(rights: Sequence[Right], stream: str, origin: Origin) -> int:
-    return min((position(right.cuts, stream, origin) for right in rights if right.cuts), default=UNLIMITED)
+    return min((position(right.cutoffs, stream, origin) for right in rights if right.cutoffs), default=UNLIMITED)
 
 
 def _since_ms(rights: Sequence[Right]) -> int:

@@ -64,7 +64,9 @@ class Services:
     on_fault: Callable[[NodeId, str], None]  # a peer has sent what no correct node sends
     trust: Trust | None = None  # in a mesh by invitation
     rights: WriteRights | None = None  # likewise
-    is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked; it may lack the statement
+    is_presumed_revoked: Callable[[], bool] = lambda: (
+        False
+    )  # members refuse this node as revoked; it may lack the statement
     is_clone: Callable[[], bool] = lambda: False  # it is refused, since another process had its key first
     has_disk: bool = True
     dangers: Dangers = field(default_factory=Dangers)

@@ -115,7 +115,7 @@ class Authorization:
     def _report(self, frame: SignedFrame) -> None:
         key = frame.origin.node
         now = self._services.env.mono()
-        if key in self._rights.trust.standings and now >= self._reported.get(key, now):
+        if key in self._rights.trust.invitees and now >= self._reported.get(key, now):
             self._reported[key] = now + REPORTED_EVERY_NS
             title, _ = read_stream(frame.stream)
             self._services.emit(WritesRefused(title, frame.origin, frame.first, frame.last))

@@ -210,7 +210,7 @@ class Confirmations:
                 machines = reached, confirm.disks
         required = len(having) + max(1, lacking)
         missing = [node for node in counted if node not in having]
-        is_revoked = self._services.is_revoked or self._services.is_shut_out()
+        is_revoked = self._services.is_revoked or self._services.is_presumed_revoked()
         is_alone = not self._services.network.table.others
         title, _ = read_stream(stream)
         return NotConfirmed(

@@ -53,7 +53,7 @@ from mesh.state.replica.writing.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, KeyRange, Put, Storage, StorageFault, Thread
 from mesh.transport.frame import SignedFrame, is_prefixed, parse, span_of
 from mesh.transport.identity import LOG_BYTES, SIGNATURE_BYTES, NodeId, Origin
-from mesh.trust.policy import SHUT_OUT, space_need
+from mesh.trust.policy import PRESUMED_REVOKED, space_need
 from mesh.trust.privacy import of_space
 from mesh.trust.statements import is_own_space
 
@@ -216,8 +216,8 @@ class Replica:
         if rights is None:
             return None
         # The members may accept this node again, so the extensions keep watching their own spaces.
-        if self.services.is_shut_out() and of_space(rights.trust, self.title) and not is_own_space(self.title):
-            return AccessDenied(rights.trust.standings[me].name, space_need(self.title, "read").action, SHUT_OUT)
+        if self.services.is_presumed_revoked() and of_space(rights.trust, self.title) and not is_own_space(self.title):
+            return AccessDenied(rights.trust.invitees[me].name, space_need(self.title, "read").action, PRESUMED_REVOKED)
         return rights.read_denial(me, self.title)
 
     def load_document(self, snapshot: Snapshot) -> Document:

@@ -144,7 +144,7 @@ def test_grants_change_also_through_a_node_that_is_behind(trust: Trust, words: s
         for each in Random(seed).sample(statements, len(statements)):
             merged.add([each])
             merged.rights("ann")
-        assert [each.grant.pattern for each in merged.rights("ann") if not each.cuts] == ["b"]
+        assert [each.grant.pattern for each in merged.rights("ann") if not each.cutoffs] == ["b"]
 
 
 def test_a_refused_cut_changes_nothing_without_force(trust: Trust, monkeypatch) -> None:

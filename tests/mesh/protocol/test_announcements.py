@@ -10,7 +10,7 @@ from mesh.protocol.effects import TRANSIENT, Head, SetTimer, Slot
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import CROWD_LOGS, Announcements, PlumtreeConfig
+from mesh.protocol.plumtree import BURST_LOGS, Announcements, PlumtreeConfig
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId, Origin
 
@@ -76,8 +76,8 @@ def test_all_is_told_two_intervals_after_the_last_write(phases):
 
 
 def test_a_crowd_that_goes_on_is_told_a_few_logs_at_a_time_and_each_in_turn():
-    last = crowd(Teller()).told[-len(WRITERS) // CROWD_LOGS :]
-    assert {len(entries) for entries in last} == {CROWD_LOGS}
+    last = crowd(Teller()).told[-len(WRITERS) // BURST_LOGS :]
+    assert {len(entries) for entries in last} == {BURST_LOGS}
     assert len({each.origin for entries in last for each in entries}) == len(WRITERS)
 
 

@@ -24,7 +24,7 @@ from mesh.protocol.effects import (
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import CROWD_LOGS, IHAVE, RELAY, Plumtree, PlumtreeConfig
+from mesh.protocol.plumtree import BURST_LOGS, IHAVE, RELAY, Plumtree, PlumtreeConfig
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId, Origin
 
@@ -113,7 +113,7 @@ def test_in_a_full_mesh_a_missing_cause_comes_from_its_author() -> None:
 
 
 @pytest.mark.parametrize(
-    ("members", "writers", "pause_ms"), [(40, CROWD_LOGS, 600), (40, CROWD_LOGS - 1, 150), (32, CROWD_LOGS, 150)]
+    ("members", "writers", "pause_ms"), [(40, BURST_LOGS, 600), (40, BURST_LOGS - 1, 150), (32, BURST_LOGS, 150)]
 )
 def test_where_many_of_many_write_announcements_are_rarer(members: int, writers: int, pause_ms: int) -> None:
     relay = Relay(members)

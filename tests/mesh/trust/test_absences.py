@@ -80,7 +80,7 @@ def test_only_a_member_is_a_witness(world: World, flaw: str | None, monkeypatch)
 
     def credential(own: gate.Gate) -> bytes:
         key = own.identity.id
-        ticket = bytes(32) if flaw == "other ticket" else own.trust.standings[key].ticket
+        ticket = bytes(32) if flaw == "other ticket" else own.trust.invitees[key].ticket
         signer = own.identity if flaw in ("own", "forged") else other.inside.identity
         chain = [sign(signer, own.trust.id, Witness(key, ticket, 0))]
         if flaw == "forged":

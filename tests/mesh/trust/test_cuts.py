@@ -13,7 +13,7 @@ from gossamer import AccessDenied, NotConfirmed
 from mesh.control.trust_requests import Cut, Statements
 from mesh.core.control_request import NotSo
 from mesh.transport.identity import Origin
-from mesh.trust import cut
+from mesh.trust import cutoff
 from mesh.trust.statements import Grant, Privacy, Withdrawal
 from sim import World
 from sim.extensions.namespaces.scenarios.private import sign
@@ -50,7 +50,7 @@ def write(world: World, author, name: str) -> tuple[Origin, int]:
 
 
 def kept(world: World, at, name: str, log: Origin, force: bool = False) -> int:
-    return cut.position([world.run_in(at, Cut([log.node], force=force).answer(at.node))], name, log)
+    return cutoff.position([world.run_in(at, Cut([log.node], force=force).answer(at.node))], name, log)
 
 
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(it, marks=pytest.mark.soak) for it in range(4, 60))])

@@ -55,7 +55,7 @@ def test_any_order_of_arrival_gives_the_same_members(seed: int) -> None:
     for _ in range(4):  # the depth of a chain; what comes before its cause is sent again
         for raw in rng.sample(made, len(made)):
             other.add([raw])
-    assert {key: (each.name, each.role) for key, each in other.standings.items() if other.is_member(key)} == expected
+    assert {key: (each.name, each.role) for key, each in other.invitees.items() if other.is_member(key)} == expected
     assert other.digest() == source.digest()
 
 

@@ -17,7 +17,7 @@ from mesh.core.control_request import NotSo
 from mesh.state.base.rights import UNLIMITED, WriteRights
 from mesh.transport.base import ignore
 from mesh.transport.identity import NodeId, Origin
-from mesh.trust import cut
+from mesh.trust import cutoff
 from mesh.trust.statements import Closure, Grant, Privacy, Revocation, Withdrawal, parse
 from mesh.trust.trust import Trust
 from sim import World
@@ -210,7 +210,7 @@ def test_a_log_ends_at_the_first_gap_between_grants_in_any_order(others, is_priv
     statements = [each.raw for each in ids.values()] + [ADMIN.sign(Privacy("hr"))] * is_private
     for (*_, end), given in ids.items():
         if end is not None:
-            statements.append(ADMIN.sign(Withdrawal(given.id, cut.pack([HALL.id], [("hr/p", log, end)]), end)))
+            statements.append(ADMIN.sign(Withdrawal(given.id, cutoff.pack([HALL.id], [("hr/p", log, end)]), end)))
     for seed in range(3):
         (trust := Trust(ADMIN.charter)).add(MEMBERS)
         rights = WriteRights(trust, ignore)
@@ -227,7 +227,7 @@ def test_a_change_of_name_keeps_what_was_written_under_a_grant(world: World) -> 
     guest.stop()
     guest.restart(invite=world.invite("visitor", "reader"))
     agree(world, nodes)
-    assert a.inside.trust.standing(guest.node.id).name == "visitor" and counts(*nodes) == {2}
+    assert a.inside.trust.invitee(guest.node.id).name == "visitor" and counts(*nodes) == {2}
     with pytest.raises(AccessDenied, match="grant give visitor"):
         count(world, guest)
     publish(world, a, lambda: Withdrawal(granted, a.inside.spaces.cuts.of_keys(a.inside.trust.keys("guest"))))
@@ -331,7 +331,7 @@ def test_a_node_that_has_just_started_makes_a_cut_that_undoes_nothing(world: Wor
         a.restart()
         assert counts(a) == {0}
         made = world.run_in(a, Cut([hall.node.id]).answer(a.node))
-    assert [cut.position([made], "main", Origin.parse(actor)) for actor in b.node.space().clock] == [3]
+    assert [cutoff.position([made], "main", Origin.parse(actor)) for actor in b.node.space().clock] == [3]
 
 
 def test_a_cut_needs_a_holder_of_each_partial_space(world: World) -> None:
@@ -396,9 +396,9 @@ def test_writes_after_the_end_of_the_secret_count_once_their_author_is_a_writer(
 def test_the_lowest_cut_counts_among_those_that_name_the_key() -> None:
     key, other = NodeId(b"k" * 32), NodeId(b"o" * 32)
     log = Origin.of(key, bytes(8))
-    cuts = [cut.pack([key], [("main", log, seq)]) for seq in (7, 5)] + [cut.pack([other], []), b"", b"\xc1"]
-    assert cut.position(cuts, "main", log) == cut.position(cuts[::-1], "main", log) == 5
-    assert cut.position(cuts, "other", log) == cut.position(cuts[2:], "main", log) == 0
+    cuts = [cutoff.pack([key], [("main", log, seq)]) for seq in (7, 5)] + [cutoff.pack([other], []), b"", b"\xc1"]
+    assert cutoff.position(cuts, "main", log) == cutoff.position(cuts[::-1], "main", log) == 5
+    assert cutoff.position(cuts, "other", log) == cutoff.position(cuts[2:], "main", log) == 0
 
 
 @pytest.mark.parametrize("seeds", [12, pytest.param(300, marks=pytest.mark.soak)])

@@ -66,7 +66,7 @@ def _member_name(context: Context, crew: NodeSettings, name: str) -> str:
     trust = context.rights.trust
     if trust is None:
         return crew.full_name(name)
-    if trust.standings[context.id].is_replica:
+    if trust.invitees[context.id].is_replica:
         return trust.invitation_of(context.id).node_name(crew.full_name(name))
     return name  # the name in its own invitation
 

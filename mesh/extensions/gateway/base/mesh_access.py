@@ -182,7 +182,9 @@ class NodeAccess:
     def require_member(self) -> None:
         """Raises ``AccessDenied`` if this node was revoked, which is then why it knows no agents."""
         context = AgentsExtension.of(self._node).context
-        if (guard := context.rights.guard) is not None and (guard.is_shut_out or context.rights.is_revoked(context.id)):
+        if (guard := context.rights.guard) is not None and (
+            guard.is_presumed_revoked or context.rights.is_revoked(context.id)
+        ):
             guard.require(Need(None, "pass on calls"))
 
     def require_inside(self) -> None:

@@ -29,7 +29,7 @@ def _show(trust: Trust, names: list[str], as_json: bool) -> None:
     from mesh.trust.statements import Grant
 
     granted = {each.statement.name for each in trust.held.values() if isinstance(each.statement, Grant)}
-    known = [*map(trust.named, sorted(granted | {each.name for each in trust.standings.values()}))]
+    known = [*map(trust.named, sorted(granted | {each.name for each in trust.invitees.values()}))]
     rows = []
     for name in names:
         writers = [each.name for each in known if trust.permits(each, "namespace", name, "write", None)]
@@ -73,7 +73,7 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
             ending.publish(signed)
             trust.add([signed])
     _show(trust, [name], as_json)
-    if not any(trust.allows(each, "namespace", name) for each in trust.standings.keys() - trust.issuers):
+    if not any(trust.allows(each, "namespace", name) for each in trust.invitees.keys() - trust.issuers):
         give = f"gossamer grant give MEMBER --namespace {name} --key {key_file}"
         complain("no member with a grant for it has joined yet", f"start one, or run: {give}")
 

@@ -115,6 +115,6 @@ class Survey:
 
 
 def _rights(trust: Trust, member: NodeId) -> dict[str, Any]:
-    grants = (each.grant for each in trust.grants(member) if not each.cuts)
+    grants = (each.grant for each in trust.grants(member) if not each.cutoffs)
     shown = {f"{each.kind} {each.pattern}" + (" (read-only)" if each.access == "read" else "") for each in grants}
     return {**trust.describe(member), "grants": sorted(shown)}

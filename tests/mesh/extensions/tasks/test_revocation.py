@@ -66,9 +66,9 @@ def test_a_node_runs_tasks_again_when_it_is_no_longer_refused() -> None:
 
         async def refuse() -> None:
             await asyncio.sleep(1.0)
-            a.inside.guard.is_shut_out = True
+            a.inside.guard.is_presumed_revoked = True
             await asyncio.sleep(20.0)
-            a.inside.guard.is_shut_out = False
+            a.inside.guard.is_presumed_revoked = False
 
         world.run_in(a, refuse())
         assert ran == [0]
