@@ -62,7 +62,7 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     except OverflowError:
         raise ValueRefused("an int must fit in 64 bits") from None
     if len(raw) > bytes_max:
-        raise ValueRefused(f"a value may have at most {bytes_max} bytes, this one has {len(raw)}")
+        raise ValueRefused(f"a value may have at most {bytes_max} bytes, got {len(raw)}")
     return raw
 
 
@@ -88,7 +88,7 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
         if heads > DEPTH_MAX or _MAY_BE_INVALID.search(raw):
             _check(value, 0, CONTAINERS_MAX, "")
         if pack_unchecked(value) != raw:
-            raise ValueRefused("the encoding is not canonical")
+            raise ValueRefused("the MessagePack encoding is not canonical")
     except ValueRefused:
         if not extended:
             raise
@@ -120,7 +120,7 @@ def decode_extended(raw: bytes) -> Any:
         raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
     check_nesting(value)
     if _encode_unsorted(value) != raw:
-        raise ValueRefused("the encoding is not canonical")
+        raise ValueRefused("the MessagePack encoding is not canonical")
     return value
 
 
@@ -172,7 +172,7 @@ def _decode_plain(raw: bytes) -> Value:
         # This is a float, or an extension such as a date. ``encode_value`` refuses extensions and NaN.
         is_canonical = encode_value(value) == raw
     if not is_canonical:
-        raise ValueRefused("the encoding is not canonical")
+        raise ValueRefused("the MessagePack encoding is not canonical")
     return value
 
 
@@ -278,7 +278,7 @@ def _scan(raw: bytes) -> None:
         if containers > CONTAINERS_MAX:
             raise ValueRefused(f"a value may have at most {CONTAINERS_MAX} lists and dicts in total")
     if at > end:
-        raise ValueRefused("unexpected end of data")
+        raise ValueRefused("unexpected end of MessagePack data")
 
 
 # (width, unit) for each first byte from 0xC0 on. The width is that of the field after this byte. The unit is 1 if the

@@ -81,7 +81,10 @@ class DialerConfig:
 
     def __post_init__(self) -> None:
         if not 0 < self.hinted_dials_max <= self.dials_max or not 0 < self.backoff_min_s <= self.backoff_max_s:
-            raise ValueError(f"hinted_dials_max must be 1 to dials_max, 0 < backoff_min_s <= backoff_max_s, got {self}")
+            raise ValueError(
+                "hinted_dials_max must be 1 to dials_max, and backoff_min_s must be positive and at most "
+                f"backoff_max_s, got {self}"
+            )
         if min(self.cached_links, self.open_links_max) < 0 or not 0 < self.cached_idle_s < inf:
             raise ValueError(f"cached_links and open_links_max must be >= 0, cached_idle_s finite and > 0, got {self}")
         if min(self.candidates_max, self.half_open_max, self.half_open_per_host_max, self.reports_max) < 1:

@@ -218,7 +218,7 @@ class Revoked(AdmissionError):
     """An administrator has revoked the key or its invitation."""
 
     reason = "revoked"
-    remedy = "to join again, it needs a new invitation and a new data directory"
+    remedy = "to join again, the revoked node needs a new invitation and a new data directory"
 
 
 class BadCertificate(AdmissionError):
@@ -232,7 +232,7 @@ class InvitationUsed(AdmissionError):
     """Another key has used the invitation."""
 
     reason = "invitation-used"
-    remedy = "it admits no further key: start with the data directory that used it, or ask for a new one"
+    remedy = "the invitation admits no further key: start with the data directory that used it, or ask for a new one"
 
 
 class InvitationFull(AdmissionError):

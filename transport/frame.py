@@ -223,7 +223,7 @@ def _read(raw: bytes) -> SignedFrame:
     try:
         frame.stream = str(raw[name_at:body_at], "utf-8")
     except UnicodeDecodeError:
-        raise FrameInvalid(None, "stream name is not UTF-8") from None
+        raise FrameInvalid(None, "a frame's stream name is not UTF-8") from None
     frame.raw = raw
     frame.kind = kind
     frame.mesh_tag = tag

@@ -333,15 +333,17 @@ class Handshake:
             self._versions.append(ON_DEMAND_VERSION)
         common = set(hello.versions) & set(self._versions)
         if not common:
-            raise WrongVersion(self.claimed, f"it supports {_list(hello.versions)}, this node {_list(self._versions)}")
+            raise WrongVersion(
+                self.claimed, f"the peer supports versions {_list(hello.versions)}, this node {_list(self._versions)}"
+            )
         if hello.mesh_tag != self._mesh.tag:
             raise WrongMesh(self.claimed)
         self._choose_mode(is_peer_invited=bool(hello.charter))
         if self._gate and self._is_invited and hello.charter != self._gate.charter_id:
-            raise WrongMesh(self.claimed, "it was invited by the administrator of another mesh")
+            raise WrongMesh(self.claimed, "the peer was invited by the administrator of another mesh")
         if not self._is_invited and hello.has_secret != (self._mesh.proof_key is not None):
             raise WrongSecret(
-                self.claimed, "it has a secret, this node is open" if hello.has_secret else "it has no secret"
+                self.claimed, "only the peer has a secret" if hello.has_secret else "the peer has no secret"
             )
         has_own_key = hello.key == self._identity.id
         if has_own_key and hello.boot == self._boot:
@@ -368,10 +370,10 @@ class Handshake:
         self._pending = Proven(self.claimed, core.boot, False, core.version)
         self._check(b"acceptor", answer)
         if core.version != max(set(core.versions) & set(self._versions), default=0):
-            raise BadProof(self.claimed, "it did not choose the highest common version")
+            raise BadProof(self.claimed, "the peer did not choose the highest common protocol version")
         if self._expected is not None and self.claimed != self._expected:
             self.proven = None
-            raise UnexpectedPeer(self.claimed, f"{self._expected.short} was expected here")
+            raise UnexpectedPeer(self.claimed, f"expected node {self._expected.short} at this address")
         self._state = _State.COMMIT
 
     def _choose_mode(self, *, is_peer_invited: bool) -> None:

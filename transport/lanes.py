@@ -287,7 +287,7 @@ class Lanes:
         at = 0
         end = len(message)
         if not 0 < end <= MESSAGE_BYTES_MAX:
-            raise PeerFault(self._peer, f"a conduit message must have 1 to {MESSAGE_BYTES_MAX} bytes")
+            raise PeerFault(self._peer, f"a link message must have 1 to {MESSAGE_BYTES_MAX} bytes")
         if _PACKED < message[0] < _PACKED + 4:
             return [self._unpacked(self._flows[message[0] - _PACKED], message)]
         while at < end:
@@ -318,17 +318,17 @@ class Lanes:
             elif _CREDIT < kind < _CREDIT + 4:
                 flow = self._flows[kind - _CREDIT]
                 if number <= flow.allowed:
-                    raise PeerFault(self._peer, f"credit must only increase ({flow.lane.name})")
+                    raise PeerFault(self._peer, f"flow-control credit must only increase ({flow.lane.name} lane)")
                 flow.credit += number - flow.allowed
                 flow.allowed = number
             else:
-                raise PeerFault(self._peer, f"unknown entry kind {kind}")
+                raise PeerFault(self._peer, f"unknown entry kind {kind} in a link message")
         return frames
 
     def _unpacked(self, flow: _Flow, message: bytes) -> tuple[Lane, bytes]:
         frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.receivable))
         if frame is None:
-            raise PeerFault(self._peer, f"a packed frame must be complete and within its credit ({flow.lane.name})")
+            raise PeerFault(self._peer, f"a compressed frame is truncated or exceeds its credit ({flow.lane.name})")
         flow.receivable -= len(frame)
         flow.held += len(frame)
         return flow.lane, frame

@@ -107,7 +107,7 @@ def read_code(typed: str) -> str:
     """The digits of a code, with or without dashes and spaces between them. Raises ``ValueError``."""
     digits = re.sub(r"[\s-]", "", typed)
     if not re.fullmatch(rf"[0-9]{{{DIGITS}}}", digits):
-        raise ValueError(f"a code must have {DIGITS} digits; run `gossamer pair` on a member to get one")
+        raise ValueError(f"a pairing code must have {DIGITS} digits; run `gossamer pair` on a member to get one")
     return digits
 
 

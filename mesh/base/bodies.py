@@ -33,7 +33,7 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     except Mismatch as wrong:
         raise ValueRefused(wrong.rule, wrong.path) from None
     if len(raw) > bytes_max:
-        raise ValueRefused(f"a value may have at most {bytes_max} bytes, this one has {len(raw)}")
+        raise ValueRefused(f"a value may have at most {bytes_max} bytes, got {len(raw)}")
     decode_extended(raw)  # so that the sender gets the error, and not each receiver
     return raw
 

@@ -56,7 +56,7 @@ class Dangers:
 
 def broken_lock(name: str, holder: str, token: int) -> Danger:
     """Describe the danger of ending another caller's lease."""
-    loss = f"{holder} loses its lease on {name!r}. If it still runs, it may work beside the next holder"
+    loss = f"{holder} loses its lease on {name!r}. If it still runs, it may work at the same time as the next holder"
     return Danger("lock.broken", {"lock": name, "holder": holder, "token": token}, [loss])
 
 

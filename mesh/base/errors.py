@@ -89,9 +89,8 @@ class TransactionSpansAwait(UsageError):
 
     def __init__(self, space: str) -> None:
         super().__init__(
-            f"a transaction of space {space!r} contains an await, so its writes were undone; "
-            "those of other tasks stay, also of tasks that it started. "
-            "Await first, then write inside `with space.transaction():`"
+            f"a transaction of space {space!r} contains an await, so its writes were undone. Writes of other asyncio "
+            "tasks are kept, even if it started them. Await first, then write inside `with space.transaction():`"
         )
         self.space = space
 

@@ -77,7 +77,8 @@ class NodeConfig:
             or min(self.addresses_interval_s, self.discovery_interval_s, self.startup_peer_wait_s) <= 0
         ):
             raise ValueError(
-                f"port must be 0 to 65535, events_max and waits positive, spans_bytes_max and grace_s >= 0, got {self}"
+                "port must be 0 to 65535, events_max and intervals must be positive, and spans_bytes_max and grace_s "
+                f"must not be negative, got {self}"
             )
 
 

@@ -71,12 +71,18 @@ OUTCOMES = {
     "wrong-version": ("it uses another version of the protocol", WrongVersion.remedy),
     "unexpected-peer": ("an unexpected node answers at that address", "addresses have changed; nothing to do"),
     "bad-proof": ("its identity proof is invalid: a TLS-terminating proxy, or a man in the middle", BadProof.remedy),
-    "not-invited": ("one of the two is not invited", "start it with --invite, and a line from `gossamer invite`"),
+    "not-invited": (
+        "this node or the peer is not invited",
+        "start the uninvited node with --invite, and a line from `gossamer invite`",
+    ),
     "expired": (
         "an invitation or a certificate has expired",
         "check both clocks; a new node needs a new invitation, and a member needs a node with the role admin online",
     ),
-    "revoked": ("one of the two was revoked", "to join again, it needs a new invitation and a new data directory"),
+    "revoked": (
+        "this node or the peer was revoked",
+        "to join again, the revoked node needs a new invitation and a new data directory",
+    ),
     "bad-certificate": ("a certificate was altered, or is for another key", "find out who runs that node"),
     "invitation-used": ("another key has used the invitation", "give each node an invitation of its own"),
     "invitation-full": ("the invitation's replica limit is reached", InvitationFull.remedy),
@@ -87,7 +93,7 @@ OUTCOMES = {
         KeyCopied.remedy,
     ),
     "key-in-use": (
-        "the link is refused, since one of the two has the key of a member that runs elsewhere",
+        "the link is refused, since this node or the peer has the key of a member that runs elsewhere",
         KeyInUse.remedy,
     ),
     "malformed": ("it does not use this protocol", "check that the port belongs to a node"),
@@ -354,7 +360,7 @@ def _multicast(row: Row, *, found_member: bool, refused: bool) -> Iterator[Findi
         yield Finding(level, "this machine has no usable network interface", "connect it, or " + JOIN)
     strangers = int(row.get("bad_signature", 0))
     if strangers and not refused:
-        text = f"{counted(strangers, 'announcement', 'announcements')} of this mesh's name had another secret"
+        text = f"{counted(strangers, 'announcement', 'announcements')} with this mesh's name had another secret"
         yield Finding(level, text, "copy the secret file again; surrounding whitespace does not matter")
     for key, text, remedy in (
         ("other_mesh", "only found meshes with other names", "use the same --mesh on both sides"),
@@ -455,7 +461,9 @@ def _trust(row: Row) -> Iterator[Finding]:
     else:
         yield Finding("ok", f"certificates are renewed by {issuers}")
     if row["ahead_s"] > 60:
-        yield Finding("note", f"this clock is {row['ahead_s']} s ahead of an issuer's", "synchronise the clocks (NTP)")
+        yield Finding(
+            "note", f"this node's clock is {row['ahead_s']} s ahead of an admin node's", "synchronise the clocks (NTP)"
+        )
     if row["is_mixed"]:
         first = f"restart {', '.join(row['uninvited'])} with --invite, then: " if row["uninvited"] else ""
         text = "the secret of this mesh is still accepted, so anyone who has it can write"
@@ -476,7 +484,7 @@ def _replicas(row: Row) -> Finding:
     text = f"{row['running']} of {row['replicas']} replicas of {row['name']} run"
     renew = f"give them a new invitation: gossamer invite {row['name']} --replicas N --key FILE"
     if row["running"] > row["replicas"]:
-        return Finding("bad", text, f"stop or revoke the surplus, or {renew}")
+        return Finding("bad", text, f"stop or revoke the extra replicas, or {renew}")
     if row["is_closed"] or row["left_s"] <= 0 or row["keys_left"] <= 0:
         return Finding("note", f"{text}, and their invitation admits no new one", renew)
     if row["left_s"] < row["valid_s"] / 10:

@@ -45,7 +45,7 @@ def enrol(
     settled = storage.get(META, SETTLED)
     charter = stored if invite is None else invite.charter
     if charter is None:
-        raise NotAdmitted("not-invited", f"the data directory {data} is damaged", "give its invitation again")
+        raise NotAdmitted("not-invited", f"the data directory {data} is damaged", "restart with its invitation")
     if settled and stored not in (None, charter):
         why = f"the data directory {data} belongs to the mesh of another administrator"
         raise NotAdmitted("wrong-mesh", why, "use another data directory for this invitation")
@@ -81,17 +81,17 @@ def _check_change(trust: Trust, held: Invitee, new: Invitation, now_ms: int, dat
     if ROLES.index(new.role) < ROLES.index(held.role):
         why = f"the key in {data} has the role {held.role}, which an invitation as a {new.role} cannot lower"
         raise NotAdmitted("lower-role", why, "revoke the node, invite it again, and use a new data directory")
-    remedy = "start the node without it, or ask for a new one: gossamer invite"
+    remedy = "start the node without this invitation, or ask for a new one: gossamer invite"
     if trust.cutoffs(new):
         why = f"this invitation was revoked, and using it would revoke the key in {data} too"
         raise NotAdmitted("revoked", why, remedy)
     if trust.users(new.ticket) and not isinstance(new, ReplicaInvitation):
-        why = f"another key has used this invitation for {new.name!r}, and the key in {data} is {held.name!r}"
+        why = f"another key has used this invitation for {new.name!r}; the key in {data} joined as {held.name!r}"
         raise NotAdmitted("invitation-used", why, remedy)
     if new.expires_ms < now_ms:
         raise NotAdmitted("expired", "the invitation has expired by the clock of this machine", remedy)
     if new.rank < trust.invitation(held.ticket).rank:  # no handshake would show it, so no member would check it
-        why = f"this invitation for {new.name!r} is older than the one that makes the key in {data} {held.name!r}"
+        why = f"the key in {data} joined as {held.name!r} with a newer invitation than this one for {new.name!r}"
         raise NotAdmitted("expired", why, remedy)
 
 

@@ -388,7 +388,7 @@ class Context:
         Raises ``AccessDenied`` on a node outside the namespace, and ``Closed`` if another context serves it now.
         """
         if self.namespace is not None and self.within(self.namespace) is not self:
-            raise Closed(f"this handle in {self.namespace!r}", "the right was withdrawn meanwhile: get a new handle")
+            raise Closed(f"this handle in {self.namespace!r}", "access was withdrawn meanwhile: get a new handle")
         if namespace is not None and self.within(namespace) is not self:
             raise Closed(f"this handle in {namespace!r}", "the namespace has become private: get a new handle")
 

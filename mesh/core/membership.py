@@ -241,8 +241,8 @@ class Membership:
         if pending := len(runtime.delivery.outbox.pending(node)):
             losses.append(f"durable messages to {name} become dead letters ({pending} on this node)")
         losses.append(
-            f"writes that only {name} has are not merged. If it still runs, or alone knew that a step had begun, a "
-            "`once` of a task can run again: make sure that it is stopped, and check the effects of its tasks"
+            f"writes that only {name} has are not merged. If it still runs, or no other node knew that a `once` step "
+            "had begun, that step can run again: make sure that it is stopped, and check the effects of its tasks"
         )
         return node, Danger("member.retired", {"name": name, "member": node}, losses)
 

@@ -442,7 +442,7 @@ class Messenger:
     def _named(self, runtime: Runtime, to: str) -> NodeId:
         """Return the member with the name or id ``to``. Among namesakes, prefer one that is present or may return."""
         if not isinstance(to, str):
-            raise TypeError(f"name the receiver by id or name (member.id, member.name), not by a {type(to).__name__}")
+            raise TypeError(f"the receiver must be an id or name (member.id, member.name), not a {type(to).__name__}")
         found: Sequence[NodeId] = runtime.stack.resolve(to) or runtime.spaces.quorum.shown_as(to)
         if not found:
             with contextlib.suppress(ValueError):

@@ -161,7 +161,7 @@ class CoreNode(SharedState, Messenger, Membership):
                     "give secret=…, or open=True to allow that"
                 )
         if isinstance(data, str) and not data.strip():
-            raise ValueError("data is empty: name a directory, or leave it out to keep everything in memory")
+            raise ValueError("data is empty: give the path of a directory, or omit data=… to keep everything in memory")
         self._given_name = name
         self._mesh_name = mesh
         self._secret = secret

@@ -60,13 +60,13 @@ class DropReason(StrEnum):
 
     # topics
     PUBLISHED_TOO_FAST = (
-        "published_too_fast", "published faster than the network takes it, with on_full='drop_oldest'",
+        "published_too_fast", "messages were published faster than they could be sent, with on_full='drop_oldest'",
         "published too fast",
     )  # fmt: skip
     READ_TOO_SLOWLY = "read_too_slowly", "a subscription was read too slowly, and overflowed", "read too slowly"
-    MISSED = "missed", "published during a partition, and no neighbour has it any more", "lost on the way"
+    MISSED = "missed", "no neighbour still has a message that was published during a partition", "lost on the way"
     INVALID_MESSAGE = "invalid_message", "a published frame does not contain messages", "not a message"
-    LOG_FORKED = "log_forked", "its publisher signed two histories of the same log", "of a forked log"
+    LOG_FORKED = "log_forked", "the publisher signed two conflicting histories of the same log", "of a forked log"
 
     # other versions
     UNKNOWN_KIND = (
@@ -80,11 +80,11 @@ class DropReason(StrEnum):
 
     # limits of this node; reported as events, and not counted in ``node.dropped``
     EVENTS_READ_TOO_SLOWLY = (
-        "events_read_too_slowly", "node.events() was read too slowly, so its oldest were dropped",
+        "events_read_too_slowly", "node.events() was read too slowly, so the oldest events were dropped",
         "events read too slowly",
     )  # fmt: skip
     MEMBERS_MAX = "members_max", "this node's member limit was reached"
-    CLAIMS_MAX = "claims_max", "a peer named more logs than this node compares"
+    CLAIMS_MAX = "claims_max", "a peer announced more logs than this node tracks at once; the rest are fetched later"
     SPACES_MAX = "spaces_max", "this node's limit on spaces was reached", "spaces"
     ORIGINS_MAX = "origins_max", "the limit on writers of a space was reached", "origins of a space"
     SNAPSHOTS_BUSY = "snapshots_busy", "too many snapshots were arriving at once", "snapshots on their way"
@@ -99,7 +99,7 @@ class DropReason(StrEnum):
     )
     SNAPSHOT_OF_READER = (
         "snapshot_of_reader",
-        "only a reader offered a compacted space: this node waits for a link to a member that may write it",
+        "only a read-only member offered a space's snapshot: this node waits for a link to a member that may write it",
     )
     SNAPSHOT_WITH_HOLES = (
         "snapshot_with_holes",

@@ -134,7 +134,7 @@ def decode(peer: NodeId, raw: bytes) -> MemberRecord:
 def _read(raw: bytes) -> MemberRecord:
     body = _decoder.decode(raw[:-SIGNATURE_BYTES])
     if not is_name(body.name) or body.incarnation > INCARNATION_MAX:
-        raise ValueError("invalid name or incarnation")
+        raise ValueError("a member record has an invalid name or incarnation")
     if not all(address.isascii() and address.isprintable() for address in body.addresses):
         raise ValueError("printable addresses")
     node = NodeId(body.node)

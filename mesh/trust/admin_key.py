@@ -50,7 +50,7 @@ class AdminKey:
         self.mesh = trust.charter.mesh
         self.is_spare = self.id == trust.root.signer
         if not self.is_spare and self.id not in trust.admins:
-            raise ValueError("it is not authorized for its mesh")
+            raise ValueError("the key is not authorized as an administrator of its mesh")
         self.text = to_text(PREFIX, seed, chain)
 
     @classmethod

@@ -164,7 +164,7 @@ class Gate:
                 return  # it has not seen this side's credential yet, and declines when it does
             if is_peer_new or (self.is_joining and self._mesh_id == self.charter_id):
                 raise Declined(peer, "joining")  # no fault: the new node starts again, with the id that it has learned
-            raise WrongSecret(peer, "both are invited, but they did not begin with the same secret")
+            raise WrongSecret(peer, "both nodes are invited, but their meshes were not created with the same secret")
 
     def _objection(self, key: NodeId, claimed: Trust) -> type[HandshakeError] | None:
         """Return the refusal if this node knows that the invitation of ``key`` is revoked or used up."""

@@ -38,7 +38,7 @@ def from_text(prefix: str, text: str) -> tuple[bytes, tuple[bytes, ...]]:
     if not found:
         raise ValueError(f"it does not begin with {prefix!r}")
     if prefix in rest:
-        raise ValueError("it holds several, and must hold one")
+        raise ValueError("it holds several keys or invitations, and must hold only one")
     letters = ""
     for word in re.findall(r"[^\W_]+", rest):  # the checksum shows with which word it ends
         letters += word

@@ -53,7 +53,7 @@ class Need(NamedTuple):
     def denial(self, who: object, invitee: Invitee | None, trust: Trust) -> AccessDenied:
         """The error for a caller that lacks this right."""
         if invitee is None:
-            return AccessDenied(str(who), self.action, "Its invitation is not known here")
+            return AccessDenied(str(who), self.action, "The caller's invitation is not known to this node")
         revoked = "It was revoked: ask for a new invitation, and use a new data directory"
         return AccessDenied(invitee.name, self.action, revoked if invitee.is_revoked else self._remedy(invitee, trust))
 

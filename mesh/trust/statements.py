@@ -271,9 +271,9 @@ def parse(raw: bytes) -> Signed:
     try:
         statement = _decode(raw[_BODY_AT:])
     except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-        raise ValueError(f"not a valid statement: {wrong}") from None
+        raise ValueError(f"malformed membership statement: {wrong}") from None
     is_short = isinstance(statement, Charter | Appointment | Invitation | Acceptance | Certificate | Witness)
     limit = CREDENTIAL_BYTES_MAX if is_short else STATEMENT_BYTES_MAX
     if len(raw) > limit:
-        raise ValueError(f"this kind of statement may have {limit} bytes, and this one has {len(raw)}")
+        raise ValueError(f"a membership statement of this kind may have at most {limit} bytes, got {len(raw)}")
     return Signed(fingerprint(raw[:KEY_BYTES], raw[_BODY_AT:]), NodeId(raw[:KEY_BYTES]), statement, raw)

@@ -89,7 +89,7 @@ class Trust:
     def __init__(self, charter: bytes, suite: Suite = ED25519, *, had_secret: bool = False) -> None:
         self.root = root = parse(charter)
         if not isinstance(root.statement, Charter) or not root.is_authentic(suite, b""):
-            raise ValueError("the mesh's root of trust is not authentic")
+            raise ValueError("the mesh's root of trust is not authentic: it is corrupt, or its signature is invalid")
         self.id = root.id  # every other statement is signed for this id
         self.charter = root.statement
         self.suite = suite

@@ -38,7 +38,7 @@ def test_all_is_well() -> None:
         (QUIET | {"errors": {"eth0": "Network is unreachable"}}, "cannot be sent", "--join"),
         (QUIET, "asked 8 times by multicast on 10.0.0.1 (eth0); no node answered", "--join"),
         (QUIET | {"own": 0}, "even its own queries did not loop back", "--join"),
-        (QUIET | {"bad_signature": 3}, "3 announcements of this mesh's name had another secret", "secret file"),
+        (QUIET | {"bad_signature": 3}, "3 announcements with this mesh's name had another secret", "secret file"),
         (QUIET | {"other_mesh": 3}, "meshes with other names", "--mesh"),
         (QUIET | {"other_version": 1}, "another protocol version", "upgrade"),
         (QUIET | {"not_loopback": 1}, "limited to this machine", "--secret-file"),

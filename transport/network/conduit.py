@@ -145,7 +145,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
             if self._ended.done():
                 raise
             self._ended.set_exception(bug)
-            self.abort("its owner failed")
+            self.abort("a connection callback raised an exception")
 
     # -- reading -----------------------------------------------------------------------------------------------------
 

@@ -97,7 +97,7 @@ class LoopThread:
             raise Forked
         with self._submitting:
             if self.has_ended:
-                raise Misuse("the thread has ended")
+                raise Misuse("the event loop's thread has ended; use a node or client only inside its `with` block")
             under_way = asyncio.run_coroutine_threadsafe(work(), self._loop)
         try:
             return result_of(under_way)
@@ -241,7 +241,9 @@ class SystemEnv:
         if self.elsewhere is _in_fork:
             return
         if self._closed or self._offloads >= OFFLOADS_MAX:
-            raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads are pending")
+            raise Misuse(
+                "cannot offload work after close()" if self._closed else f"over {OFFLOADS_MAX} thread jobs are pending"
+            )
         if thread is Thread.SPARE:
             worker = self._spare_workers.pop() if self._spare_workers else WorkerThread("gossamer-spare")
             done = partial(self._rest, worker, done)

@@ -31,7 +31,7 @@ def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ss
 
     def refuse_passphrase() -> NoReturn:  # OpenSSL would ask on the terminal
         raise AdapterError(
-            f"the private key in {key or cert} has a passphrase", "Remove that: openssl pkey -in FILE -out NEW"
+            f"the private key in {key or cert} has a passphrase", "Decrypt the key: openssl pkey -in FILE -out NEW"
         )
 
     check_readable({"cacert": cacert, "cert": cert, "key": key})

@@ -22,7 +22,7 @@ class OutOfTime(Exception):
     """A handler did not end within its time, and was cancelled."""
 
     def __init__(self, limit_s: float) -> None:
-        super().__init__(f"its handler did not finish within {limit_s:g} s, and was cancelled")
+        super().__init__(f"the handler did not finish within {limit_s:g} s, and was cancelled")
         self.limit_s = limit_s
 
 

@@ -153,7 +153,7 @@ class HandlerTasks:
             raise OutOfTime(limit_s) from None
         except asyncio.CancelledError:
             if not current.task.cancelling():
-                raise CancelledInside("a task that it awaited was cancelled") from None
+                raise CancelledInside("a task that the handler awaited was cancelled") from None
             raise
         finally:
             if current.clean_up_timer is not None:

@@ -208,7 +208,7 @@ def read_about(about: bytes) -> Context:
         raise ValueRefused(f"the metadata of a message is malformed ({error})") from None
     more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
-        raise ValueRefused(f"unknown entries in metadata may have at most {MORE_BYTES_MAX} bytes")
+        raise ValueRefused(f"unknown entries in a message's metadata may have at most {MORE_BYTES_MAX} bytes")
     return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope)
 
 

@@ -80,8 +80,8 @@ class Envelopes:
         raw = msgspec.msgpack.encode(SealedItem(key.wrapped, self._encrypt(item, cover, key.secret)))
         if len(raw) > ENVELOPE_BYTES_MAX:
             raise ValueRefused(
-                f"with the keys for the {len(key.members)} members of its private namespace the message has {len(raw)} "
-                f"bytes, and at most {ENVELOPE_BYTES_MAX} fit. Put the value into a blob of that namespace"
+                f"the encrypted message has {len(raw)} bytes with keys for the {len(key.members)} members of its "
+                f"private namespace; the limit is {ENVELOPE_BYTES_MAX}. Put the value into a blob of that namespace"
             )
         return raw
 
@@ -117,7 +117,7 @@ class Envelopes:
 
 def _decrypt(box: bytes, author: NodeId, cover: str, key: bytes) -> bytes:
     if len(box) < NONCE_BYTES + sodium.crypto_aead_xchacha20poly1305_ietf_ABYTES:
-        raise ValueError("the ciphertext is too short")
+        raise ValueError("malformed encrypted message: the ciphertext is too short")
     nonce = box[:NONCE_BYTES]
     text = box[NONCE_BYTES:]
     return sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(text, author + cover.encode(), nonce, key)
