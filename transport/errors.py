@@ -195,7 +195,7 @@ class HandshakeCut(HandshakeError):
 
 
 class AdmissionError(HandshakeError):
-    """A mesh by invitation does not admit this key."""
+    """A mesh with invitations does not admit this key."""
 
 
 class NotInvited(AdmissionError):

@@ -161,7 +161,7 @@ class Proven:
 
 
 class Gate(Protocol):
-    """Decides whom a mesh by invitation admits. ``on_refused`` is called when a proven member refuses this side."""
+    """Decides whom a mesh with invitations admits. ``on_refused`` is called when a proven member refuses this side."""
 
     charter_id: bytes
     on_refused: Callable[[HandshakeError], None]

@@ -12,7 +12,7 @@ from msgspec import Struct
 STEP_MS = 2000  # a smaller change is drift, or the delay of a message
 PERIODS_MAX = 16  # of this run, and of all earlier runs; the oldest are forgotten
 PINS_MAX = 1024  # further durations are not pinned, and may end late
-UNSET_BEFORE_MS = 1_577_836_800_000  # 2020; machines without a clock chip start in 1970, 2000 or the year of their make
+UNSET_BEFORE_MS = 1_577_836_800_000  # 2020; machines without a hardware clock start in 1970, 2000 or their year of make
 
 
 def is_unset(wall_ms: int) -> bool:

@@ -258,7 +258,7 @@ class DataOfAnotherMesh(UsageError):
 
 
 class NotAdmitted(NotPermitted):
-    """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
+    """A mesh with invitations does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
     "revoked", "invitation-used", "invitation-full", "needs-upgrade", "bad-certificate", "lower-role" or
     "wrong-mesh"."""
 

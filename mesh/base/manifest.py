@@ -53,11 +53,11 @@ class Manifest(NamedTuple):
     # The modules with the errors that a member may send to a client.
     errors: tuple[str, ...] = ()
 
-    # Names that a node can meet before the extension has used them. Programs neither see nor drop these.
+    # Internal names that a peer can send before the extension has used them. Programs neither see nor drop these.
     spaces: tuple[str, ...] = ()
     requests: tuple[str, ...] = ()
 
-    # Rights in a mesh by invitation. A request that is not listed needs the role writer.
+    # Rights in a mesh with invitations. A request that is not listed needs the role writer.
     reader_requests: tuple[str, ...] = ()
     admin_requests: Mapping[str, str] = {}  # each with the words that complete "X may not …"
     member_spaces: tuple[str, ...] = ()  # even a reader may write one key there: its own id

@@ -1,4 +1,4 @@
-"""Enforces membership in an invitation-only mesh: stores and gossips its signed statements, and renews certificates.
+"""Enforces membership in a mesh with invitations: stores and gossips its signed statements, and renews certificates.
 
 A new neighbour whose statements differ is sent all of them, and new statements are flooded. Both use the control lane,
 ahead of the records of members. So a node knows the invitation of a member before it hears that the member is alive.
@@ -168,7 +168,7 @@ class Admission:
 
     def _on_refused(self, error: HandshakeError) -> None:
         if error.peer is not None and self.trust.is_revoked(error.peer):
-            return  # it is this node that has refused
+            return  # this node has refused the peer, and not the reverse
         if isinstance(error, BadCertificate) and (own := self.trust.invitee(self._me)) and own.is_replica:
             error = NeedsUpgrade(error.peer)  # that member cannot read the invitation
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)

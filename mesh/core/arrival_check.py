@@ -15,7 +15,7 @@ from mesh.transport.base import Lane
 from mesh.transport.link import EstablishedLink
 
 DATA_LANES = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)
-FIRST_NUMBER = 1 << 62  # of its probes; no other probe has so high a number
+FIRST_NUMBER = 1 << 62  # the first probe number; no other probe has so high a number
 # The peer has left, and ``LinkLosses`` reports what it has missed. Or both ends have agreed to close the link, when it
 # had nothing under way.
 SETTLED = ("left", "evicted")

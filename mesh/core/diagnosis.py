@@ -441,7 +441,7 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
 
 
 def _trust(row: Row) -> Iterator[Finding]:
-    """What endangers the membership of this node, or weakens a mesh by invitation."""
+    """What endangers the membership of this node, or weakens a mesh with invitations."""
     if row["is_revoked"]:
         _, remedy = OUTCOMES["revoked"]
         yield Finding("bad", "this node was revoked", remedy)

@@ -64,7 +64,7 @@ class DirectoryCopy:
         self._copy = ExitStack()
         self._snapshots: dict[str, sqlite3.Connection] = {}
         self._plain_files = [KEY_FILE, data_format.FILE]
-        self.size = 0  # of what ``take`` copies
+        self.size = 0  # the bytes that ``take`` copies
         self.damaged_records = 0  # the places that lack data, as ``take`` has found
 
     def begin(self) -> None:

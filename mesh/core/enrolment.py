@@ -1,9 +1,9 @@
-"""Determines at startup which invitation-only mesh a node belongs to, from its disk and its invitation.
+"""Determines at startup which mesh an invited node belongs to, from its disk and its invitation.
 
 Every signature covers the id of the mesh. A mesh that began with invitations has the id of its charter. One that
 began with a secret keeps the id that it had, so that its nodes can change one by one.
 
-The charter is the signed statement that creates a mesh by invitation. A ticket is the key of an invitation. It
+The charter is the signed statement that creates a mesh with invitations. A ticket is the key of an invitation. It
 signs the statement by which a node accepts that invitation, and each statement begins with the key of its signer.
 """
 
@@ -26,7 +26,7 @@ UNCONFIRMED = b"unconfirmed"  # in META: the ticket of a member's new invitation
 
 
 def is_enrolled(storage: Records) -> bool:
-    """Whether this disk belongs to a mesh by invitation. It then stays so, also if no invitation is given."""
+    """Whether this disk belongs to a mesh with invitations. It then stays so, also if no invitation is given."""
     return any(storage.get(META, key) for key in (CHARTER, SETTLED))
 
 

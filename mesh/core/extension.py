@@ -309,7 +309,7 @@ class Context:
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
         """Answer requests, as ``node.on`` does. The name begins with "mesh/". ``node.instrument`` skips them. In a
-        mesh by invitation the sender needs the role writer, unless a manifest of gossamer declares another."""
+        mesh with invitations the sender needs the role writer, unless a manifest of gossamer declares another."""
         self.node.on(self._hidden(name), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:

@@ -293,7 +293,7 @@ class CoreNode(SharedState, Messenger, Membership):
             self._is_invited = True
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
 
-        # Members ignore a record that is not newer than theirs, so each run stores a higher number before it speaks.
+        # Members ignore a record that is not newer than theirs, so each run stores a higher number before it sends.
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         raw_name = self.name.encode(errors="replace")
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big")), (META, NODE_NAME, raw_name)])
@@ -352,7 +352,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._start_extensions(runtime, exits, known)
 
     async def _wait_for_admission(self, runtime: Runtime, known: Known, *, is_copy: bool, may_restart: bool) -> None:
-        """In a mesh by invitation, give a member time to accept or refuse this node."""
+        """In a mesh with invitations, give a member time to accept or refuse this node."""
         if runtime.admission is None:
             return
         env = runtime.env
@@ -495,7 +495,7 @@ class CoreNode(SharedState, Messenger, Membership):
         await delivery.drain_outbox(patience_s=grace_s, timeout_s=max(grace_s, HAND_OVER_S))
         deadline = self._context.clock() + HAND_OVER_S
         if self._context.joining.awaits("writes") and any(map(_has_data, self._extensions.values())):
-            await self._context.catch_up()  # else it would take itself for the last member
+            await self._context.catch_up()  # otherwise the node would assume that it is the last member
         limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [extension for extension in self._extensions.values() if not extension.is_idle]
         await asyncio.gather(*(_run_phase(extension, extension.hand_over, deadline, limit_s) for extension in busy))

@@ -114,7 +114,6 @@ def _members(runtime: Runtime) -> dict[Labels, int]:
 
 
 def declare_queues(metrics: Metrics, runtime: Runtime, config: NodeConfig) -> None:
-    """Declare the queues of links, messages and spaces."""
     queue = metrics.queue
     links = runtime.dialer.links
     lanes = config.dialer.lanes

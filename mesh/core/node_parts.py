@@ -30,7 +30,7 @@ class NodeParts(Protocol):
     identity: Identity
     mesh: Mesh
     storage: Storage
-    guard: Guard | None  # checks rights, in a mesh by invitation
+    guard: Guard | None  # checks rights, in a mesh with invitations
     dialer: Dialer  # opens and accepts links
     neighbours: dict[NodeId, EstablishedLink]  # the links of the overlay
     stack: Stack  # the protocols: membership, overlay, broadcast and repair

@@ -108,7 +108,7 @@ TUNNELLED = (
 PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # the stack's timers that the simulator may skip while idle
 
 log = logging.getLogger("gossamer.node")
-events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
+events = logging.getLogger("gossamer.facts")  # a separate logger, so that a program can turn it off
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
 

@@ -25,7 +25,7 @@ from mesh.transport.identity import NodeId
 from mesh.transport.offload import offloaded
 from mesh.transport.upkeep import Upkeep
 
-SCRUB_AFTER_S = 300.0  # from the start
+SCRUB_AFTER_S = 300.0  # the delay between the node's start and its first scrub
 SCRUB_BYTES_PER_S = 1 << 20
 STEP_BYTES = 256 << 10  # read between two pauses
 REST_S = 3600.0  # the shortest time between two scrubs

@@ -70,7 +70,7 @@ class Search:
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
         self.joins = joins
-        # A guest has no disk and ``alone=False``, like a script. The other members are its hosts.
+        # A guest is a short-lived node such as a script: it has no disk and ``alone=False``. Other members are hosts.
         self._is_guest = any(member.record.is_guest for member in self._table if member.record.node == self._table.me)
         self._known_hosts: list[NodeId] = []
         self._hosts_version: int | None = None  # of the members, when that list was made

@@ -333,7 +333,7 @@ class _PeerQueue:
         self.sent = 0  # bytes since the last pause; at ``TURN_BYTES`` it pauses until the next turn of the loop
         self.sending: _OutgoingSnapshot | None = None
         self.timer: Timer | None = None  # the timeout of that transfer
-        # By stream: the mark of the last snapshot for this peer, and the logs whose requests it has answered.
+        # By stream: the id of the last snapshot for this peer, and the logs whose requests it has answered.
         self.snapshots: dict[str, tuple[bytes, dict[Slot, None]]] = {}
 
 

@@ -94,7 +94,6 @@ class FirstFetches:
             self._set_unfinished(slot.stream, False)
 
     def forget_log(self, slot: Slot) -> None:
-        """Stop waiting for ``slot``."""
         self.retain(slot, lambda peer, upto: False)
 
     def forget(self, is_ended: Callable[[str], bool]) -> None:

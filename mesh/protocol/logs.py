@@ -335,7 +335,6 @@ class Logs:
         self.loads[peer] = self.loads.get(peer, 0) + 1
 
     def unask(self, slot: Slot) -> None:
-        """Remove the open request for ``slot``, if there is one."""
         if ask := self.asked.pop(slot, None):
             self.loads[ask.peer] -= 1
 

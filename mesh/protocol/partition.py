@@ -53,7 +53,6 @@ class PartitionWatch:
         return [SetTimer(SUSPECTED, self._config.together_ms * MILLISECOND)] if first else []
 
     def on_back(self, member: NodeId) -> list[Effect]:
-        """``member`` is up again."""
         self._failed.pop(member, None)
         if member not in self._partitioned:
             return []

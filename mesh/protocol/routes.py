@@ -116,7 +116,6 @@ class Routes:
         self._cache.clear()
 
     def forget(self, slot: Slot) -> None:
-        """Forget a log that this node no longer keeps."""
         for slots in self._behind.values():
             slots.pop(slot, None)
         self._cache.pop(slot.stream, None)

@@ -160,7 +160,6 @@ class Swim:
 
     @property
     def incarnation(self) -> int:
-        """The incarnation in this node's latest record."""
         return self._roster.incarnation
 
     @property
@@ -449,7 +448,6 @@ class Swim:
     # -- suspicion ---------------------------------------------------------------------------------------------------
 
     def _suspect(self, target: NodeId, now: int) -> list[SwimEffect]:
-        """Suspect ``target`` on this node's own evidence."""
         return self._process(self._roster.suspect(target, now), now)
 
     def _set_deadline(self, target: NodeId, now: int) -> SetTimer:

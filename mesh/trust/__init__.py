@@ -1,4 +1,4 @@
-"""Authentication and authorization for invitation-only meshes: who is a member, with which rights. It does no I/O.
+"""Authentication and authorization for meshes with invitations: who is a member, with what rights. It does no I/O.
 
 Start with ``statements.py``, which has what can be signed. ``trust.py`` derives members and rights from those
 statements, ``gate.py`` applies them in a handshake, and ``policy.py`` maps each action to the right that it needs.

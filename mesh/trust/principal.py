@@ -9,7 +9,7 @@ from mesh.trust.statements import Role
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """Who has called, in a mesh by invitation: the ``name`` and the ``role`` of its invitation.
+    """Who has called, in a mesh with invitations: the ``name`` and the ``role`` of its invitation.
 
     ``via`` is empty for a member, which has proven its name. For a client, and for a caller of a gateway or the page,
     it names the member that vouches for it. ``role`` is then at most that of this member.

@@ -1,4 +1,4 @@
-"""The signed statements that define an invitation-only mesh. Each is signer (32 bytes), signature (64), MessagePack.
+"""The signed statements that define a mesh with invitations. Each is signer (32 bytes), signature (64), MessagePack.
 
     spare key ── Charter, Appointment, Dismissal
       administrator's key ── Invitation, ReplicaInvitation, Revocation, Grant, Withdrawal, Privacy, Closure

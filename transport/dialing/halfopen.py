@@ -41,7 +41,6 @@ class HalfOpen:
         self._count += 1
 
     def clear(self) -> None:
-        """Abandon all handshakes."""
         while self._hosts:
             self._evict(next(iter(self._hosts)))
 

@@ -51,7 +51,6 @@ class LanMulticast:
         self._timers: dict[str, Timer] = {}
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
-        """Open the sockets and ask for the first time."""
         self._on_hint = on_hint
         self._loopback_only = announcement.loopback_only
         self._listens_at = announcement.listens_at

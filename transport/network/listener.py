@@ -71,7 +71,6 @@ class WebSocketListener:
 
     @property
     def port(self) -> int:
-        """The one port of all its sockets."""
         _, port = self._bound[0]
         return int(port)
 

@@ -275,7 +275,7 @@ class _Dial:
 
 
 async def _refuse_redirect(*_: object) -> NoReturn:
-    """A node never redirects; following one would let a stranger send our requests anywhere."""
+    """A node never redirects; following one would let any host send this node's requests anywhere."""
     raise aiohttp.ClientError("answered with a redirect")
 
 

@@ -89,7 +89,7 @@ class Deadlines:
         self._timer = self._loop.call_at(deadline, self._ring, context=Context()) if deadline < inf else None
 
     def _ring(self) -> None:
-        now = max(self._loop.time(), self._rings_at)  # loops round, and may ring a little early
+        now = max(self._loop.time(), self._rings_at)  # loops round, and may fire a little early
         while self._heap:
             deadline, number = self._heap[0]
             if number in self._open:

@@ -79,7 +79,7 @@ TIMED_OUT_S = 1.0
 PARTLY_MAX = 1024  # senders with a durable message on which only some handlers succeeded; the oldest are forgotten
 NONE = b"\xc0"  # None as MessagePack
 # Stands in ``Reply.error`` if a request has an idempotency key and its handler has returned ``Declined``. That reply is
-# not stored, so a repeat runs the handler again. The mark is removed before the reply is sent.
+# not stored, so a repeat runs the handler again. The marker is removed before the reply is sent.
 DECLINED = "declined"
 
 # A task, the capacity and the bytes that it takes, and its rank.

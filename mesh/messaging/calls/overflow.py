@@ -53,7 +53,6 @@ class Overflow:
         )
 
     def flush(self) -> None:
-        """Send the pending notices now."""
         self._by_sender.flush()
 
     def close(self) -> None:

@@ -98,8 +98,8 @@ class Turns:
         lines = self._lines
         self._lines = {}
         for sender, line in lines.items():
-            # A task that was cancelled from outside before its first step must not hold up its line. The other tasks
-            # that are left out here take that step before those that are woken, and line up again.
+            # A task that was cancelled from outside before its first step must not hold up its queue. The other tasks
+            # that are left out here take that step before those that are woken, and queue again.
             for rank in filter(self._waiting.__contains__, line):
                 self.add(sender, rank)
                 if not self._waiting[rank].done():

@@ -1,4 +1,4 @@
-"""Authorizes the actions of callers in an invitation-only mesh, and reports the denials.
+"""Authorizes the actions of callers in a mesh with invitations, and reports the denials.
 
 The receiver's check is the one that protects. A node also checks its own calls, so that they fail at once.
 

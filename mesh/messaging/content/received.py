@@ -33,7 +33,7 @@ class Message(HandlerInput, Generic[T]):
     Only durable messages have an ``id``. It stays the same when the message is delivered again. That happens until a
     handler has succeeded, and if this node crashes before it has recorded the success.
 
-    ``caller`` has the name and the role of the sender in a mesh by invitation.
+    ``caller`` has the name and the role of the sender in a mesh with invitations.
     """
 
     body: T
@@ -73,7 +73,7 @@ class Request(HandlerInput, Generic[T]):
     a stream. Annotate ``Request[AsyncIterator[Order]]`` to read a streamed body with
     ``async for order in request.body``.
 
-    ``caller`` has the name and the role of the sender in a mesh by invitation.
+    ``caller`` has the name and the role of the sender in a mesh with invitations.
     """
 
     body: T

@@ -186,7 +186,6 @@ class LinkOnDemand:
             link.close(effect.cause)
 
     def close(self) -> None:
-        """End all waits and timers."""
         self._is_closed = True
         self.cache.links.clear()
         if self._ticking is not None:

@@ -187,7 +187,6 @@ class Retransmission:
         return False
 
     def forget(self, peer: NodeId) -> None:
-        """Drop all copies for ``peer``."""
         route = self._routes.pop(peer, None)
         if route is not None:
             route.timer.cancel()

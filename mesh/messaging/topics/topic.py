@@ -180,7 +180,6 @@ class Topics:
 
     @property
     def published(self) -> int:
-        """How many messages this node has published or broadcast."""
         return self._publisher.published
 
     @property
@@ -194,7 +193,6 @@ class Topics:
 
     @property
     def has_readers(self) -> bool:
-        """Whether a subscription is open."""
         return self._readers.is_any
 
     def publish_fill(self) -> tuple[int, int]:
@@ -279,7 +277,6 @@ class Topics:
         return self._publisher.publish(_item(item), "wait", False)
 
     def subscribe(self, pattern: str, returns: Any = None) -> Subscription:
-        """Return a subscription, which receives messages once it is entered."""
         return self._readers.subscribe(pattern, returns)
 
     def finish(self) -> None:

@@ -155,7 +155,6 @@ class TopicLogs:
         return self._buffered_bytes, self._buffered_bytes_max
 
     def get(self, slot: Slot) -> TopicLog | None:
-        """The log of ``slot``, if it is remembered."""
         return self._logs.get(slot)
 
     def of(self, node: NodeId) -> list[TopicLog]:
