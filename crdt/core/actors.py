@@ -1,6 +1,6 @@
-"""An actor is the writer of one log. Its name is long, so numbers stand for it.
+"""Maps actor names to small integers. An actor is the writer of one log, and its name is too long to repeat.
 
-In memory that is its number in the document's ``ActorTable``. In a change it is a reference into the change's names,
+In memory an actor is its index in the document's ``ActorTable``. In a change it is a reference into the change's names,
 which ``Needs`` checks. In a snapshot it is a rank (see ``ranks``).
 """
 
@@ -92,8 +92,8 @@ def is_genesis(actor: str) -> bool:
 class Needs:
     """Checks the references in a decoded change, and collects its dependencies.
 
-    Each dot that an operation names becomes one, whatever the change declares. Otherwise a forged operation could be
-    applied before that dot on some replicas and after it on others.
+    Each dot (operation id) that an operation names becomes a dependency, whatever the change declares. Otherwise a
+    forged operation could be applied before that dot on some replicas and after it on others.
     """
 
     __slots__ = ("actors", "counts", "own")

@@ -36,7 +36,6 @@ def is_large(plain: bytes | memoryview) -> bool:
 
 
 def array_header(count: int) -> bytes:
-    """Return the MessagePack header of an array with ``count`` items."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2) if count < 1 << 16 else b"\xdd" + count.to_bytes(4)

@@ -1,4 +1,4 @@
-"""Describes a block by the entries that it shares with other blocks, its *sources*.
+"""Delta encoding of storage blocks: describes a block by the entries that it shares with its source blocks.
 
 Deleting one record changes its whole block. The delta of the new block takes one bit for each entry that stays, so it
 fits on a disk that has no free space for both blocks.

@@ -67,7 +67,7 @@ position_of: Callable[[str], bytes] = msgspec.msgpack.Encoder().encode
 
 
 class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What is known of a block without reading it.
+    """The metadata of a block, which is available without reading the block.
 
     ``first`` and ``last`` are the positions (``position_of``) of its first and last key. It has ``count`` entries, of
     which ``live`` have the flag ``LIVE``. ``is_notable`` is true if any has ``NOTABLE``. ``size`` is in bytes.
@@ -94,7 +94,7 @@ class BlockEntry(NamedTuple):
 
 
 class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A block that was read, but not inflated."""
+    """A block that was read, with its bodies still compressed."""
 
     keys: list[str]
     flags: bytes
@@ -138,7 +138,6 @@ def decode_entries(raw: bytes) -> list[BlockEntry]:
 
 
 def encode_entries(entries: Sequence[_Entry], format: Format = FORMAT) -> bytes:
-    """Return the block with these sorted entries."""
     _, keys, flags, bodies = zip(*entries, strict=True) if entries else ((), (), (), ())
     if format != FORMAT:
         flags = tuple(flag & ~OF_VALUE for flag in flags)
@@ -237,14 +236,14 @@ def _grouped(blocks: Sequence[Block], changes: Iterator[_Entry]) -> Iterator[tup
 
 
 class _Cutter:
-    """Collects sorted entries, and cuts them into ``blocks``."""
+    """Collects sorted entries, and splits them into ``blocks``."""
 
     def __init__(self, read: Read, write: Write, average_count: int) -> None:
         self._average_count = average_count
         self.blocks: list[Block] = []
         self._read = read
         self._write = write
-        self._entries: list[_Entry] = []  # of the current block
+        self._entries: list[_Entry] = []  # the entries of the current block
         self._size = 0  # total size of their bodies
 
     def keep(self, unchanged: Sequence[Block]) -> None:
@@ -331,7 +330,7 @@ class BlockCache:
         cached = self._get(block.digest, read)
         keys = cached.keys.split(SEPARATOR)[1:-1]
         if block.format != FORMAT:
-            if flag & OF_VALUE:  # these had no meaning, so nobody has checked them
+            if flag & OF_VALUE:  # format 5 neither uses nor checks these flags
                 return []
             without &= ~OF_VALUE
         wanted = {flags for flags in set(cached.flags) if flags & (flag | without) == flag}

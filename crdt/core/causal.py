@@ -265,7 +265,7 @@ class Owner(Protocol):
 
     To write an operation, ask ``target`` for the object, name the dots it replaces with ``seen``, and ``write`` it.
 
-    Actor numbers differ between replicas, so an operation names another actor by a *reference*: an index into the names
+    Actor numbers differ between replicas, so an operation names another actor by a reference: an index into the names
     of its change. References are valid only for the next operation, or until the open transaction ends.
     """
 
@@ -360,7 +360,7 @@ def resolve(flat: Sequence[int], refs: Sequence[int]) -> Seen:
 
 
 def read_limits(flat: Sequence[int], dot: Dot, refs: Sequence[int]) -> dict[int, int]:
-    """Decode the *limits* of operation ``dot``: a sequence number for each of some actors.
+    """Decode the limits of operation ``dot``: a sequence number for each of some actors.
 
     They are a flat list of pairs. The first of a pair is 0 for the operation's author, or else a reference plus 1.
     """

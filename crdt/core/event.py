@@ -1,4 +1,4 @@
-"""What an observer learns of a change: a plain value at a path. ``engine.events`` computes it."""
+"""The event that watchers receive for a change: a path and its new value. ``engine.events`` computes it."""
 
 from __future__ import annotations
 

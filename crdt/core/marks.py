@@ -1,9 +1,9 @@
-"""The reserved keys under which tables and defaults keep their marks.
+"""The reserved keys under which tables and defaults keep their marks: hidden registers with replicated metadata.
 
-A *mark* is replicated metadata that the data itself cannot show, such as that a record or a default was deleted.
-``tables.reading`` and ``defaults.marks`` list them. They are unrelated to ``Store.mark``.
+A mark records what the data itself cannot show. The tombstone of a deleted record is one example. ``tables.reading``
+and ``defaults.marks`` list them all. They are unrelated to ``Store.mark``, which is a fingerprint.
 
-Marks are registers in ordinary maps, so they need no operations of their own. Values, keys, events and conflicts leave
+Marks are stored in ordinary maps, so they need no operations of their own. Values, keys, events and conflicts leave
 them out.
 """
 

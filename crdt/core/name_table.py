@@ -28,7 +28,7 @@ class NameTable:
         return self._namespace.setdefault(name, getattr(import_module(module), attribute))
 
     def installed_names(self) -> list[str]:
-        """Its ``__all__``, which leaves out the names of absent extensions."""
+        """The ``__all__`` of the public module, which leaves out the names of absent extensions."""
         return sorted(
             name
             for name, (module, _) in self.homes.items()
@@ -36,5 +36,5 @@ class NameTable:
         )
 
     def all_names(self) -> list[str]:
-        """Its ``__dir__``."""
+        """The ``__dir__`` of the public module."""
         return sorted({*self._namespace, *self.installed_names()})

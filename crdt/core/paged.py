@@ -1,4 +1,4 @@
-"""The children of a large map: blocks that are read on demand, and above them the entries that were written since.
+"""Stores the entries of a large map in blocks that are read on demand, with recent writes in memory above them.
 
 An entry is looked up in three layers, as in a log-structured merge tree:
 
@@ -7,7 +7,7 @@ An entry is looked up in three layers, as in a log-structured merge tree:
     frozen   what was written before the last checkpoint. A thread encodes it meanwhile, so it is only ever copied
     blocks   the last stored checkpoint
 
-Blocks are sorted by *position*, which is the MessagePack of a key. So shorter keys come first.
+Blocks are sorted by position, which is the MessagePack of a key. So shorter keys come first.
 
 An object that ``get`` returns from a lower layer is a temporary copy. It stays the same object while it is among the
 few that were read last, which is long enough for a handle to find it, write to it and look at it again.

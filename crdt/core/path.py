@@ -1,6 +1,6 @@
 """The path of an object: the keys of maps and the elements of lists that lead to it from the top of a document.
 
-The index of an element changes, so a path has its ``Name`` instead. An operation has it in *wire form*: a single
+The index of an element changes, so a path has its ``Name`` instead. An operation has it in wire form: a single
 key is a bare string, and the actor of a name is a number.
 """
 

@@ -1,4 +1,4 @@
-"""Encodes actors in a snapshot as ranks in its sorted list of names.
+"""Encodes each actor in a snapshot as its rank: its index in the snapshot's sorted list of actor names.
 
 Actor numbers would not do: they differ between replicas, and equal states must have equal bytes.
 """
@@ -101,7 +101,7 @@ def _dots_in_bulk(ranks: bytes, seqs: Sequence[int], indices: Sequence[int]) -> 
     It does one shift and one "or" on a long integer that has 64 bits for each dot.
     """
     low = bytearray(8 * len(ranks))
-    for byte in range(3):  # of an actor number
+    for byte in range(3):  # an actor number has three bytes
         by_rank = bytes((index >> 8 * byte) & 255 for index in indices)
         low[byte::8] = ranks.translate(by_rank.ljust(256))
     number = int.from_bytes(array("Q", seqs).tobytes(), byteorder) << INDEX_BITS | int.from_bytes(low, "little")

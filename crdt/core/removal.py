@@ -1,4 +1,4 @@
-"""Describes what the removal of whole objects has seen, so that concurrent writes survive it.
+"""Encodes the causal context of a delete: the writes that its author had seen. Concurrent writes survive it.
 
 For most types the latest dot of each actor suffices. A counter keeps only a total for each actor, and not its single
 increments, so the removal also carries the totals that it has seen.

@@ -1,4 +1,4 @@
-"""The roots of all errors. They are in the lowest package, so that one ``except`` catches what any package raises.
+"""The base classes of all errors. They are in the lowest package, so that all other packages can share them.
 
 Programs import them from ``gossamer``.
 """

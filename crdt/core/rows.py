@@ -1,4 +1,4 @@
-"""The two forms of a body in a block, and the conversion between them.
+"""The two encodings of a map entry's body in a storage block (``blocks``), and the conversion between them.
 
     general  [actors, [[type, content], …]]: the objects under one key as in a snapshot, with ranks into these actors
     row      [actors, values, seq, stamp, writes, lists]
@@ -35,7 +35,7 @@ FIELDS_MAX = 256  # so that an index or a distance fits a byte
 LAYOUTS_CACHED = 256
 PACKED_NONE = pack(None)
 
-Names: TypeAlias = tuple[str, ...]  # of fields
+Names: TypeAlias = tuple[str, ...]  # field names
 _Stamp: TypeAlias = Annotated[int, Meta(ge=0, le=HLC_MAX)]
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -76,7 +76,7 @@ class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True)
         return self.writes
 
     def fields(self) -> Iterator[RowField]:
-        """Raises ``InvalidBytes`` and ``InvalidValue`` for the row of a peer."""
+        """Return the fields. Raises ``InvalidBytes`` or ``InvalidValue`` if a peer's row is malformed."""
         writes = self.each_write()
         if len(writes) != len(self.values) or max(self.lists, default=0) >= len(writes):
             raise InvalidBytes("row's writes do not match its values")
@@ -99,7 +99,7 @@ def is_row(body: bytes) -> bool:
 
 
 def actors_in(body: bytes) -> Sequence[str]:
-    """Raises msgspec's errors."""
+    """Return the actors that an encoded entry names. Raises msgspec's errors."""
     return decode_row(body).actors if is_row(body) else decode_general(body)[0]
 
 
@@ -152,7 +152,7 @@ def register_body(actor: str, seq: int, stamp: int, packed: bytes) -> bytes:
 
 
 class _Values(msgspec.Struct, array_like=True, gc=False):
-    """The beginning of a row."""
+    """The leading fields of a row, for readers that need only its values."""
 
     actors: Raw
     values: dict[str, Any]

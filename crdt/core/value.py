@@ -1,6 +1,6 @@
 """Plain values: None, bool, int (64 bits), float (not NaN), str, bytes, list, and dict with str keys.
 
-Replicas must agree on which values are equal, and on their order. So a document stores a value as its *canonical*
+Replicas must agree on which values are equal, and on their order. So a document stores a value as its canonical
 MessagePack bytes, with the shortest integers and lengths, 64-bit floats and sorted keys, and compares those bytes.
 Unlike in Python, 1, 1.0 and True are therefore three different values.
 """

@@ -1,7 +1,7 @@
-"""Expands a plain value into a list, set, text or counter, and records which operations made that copy.
+"""Turns a default value into an editable list, set, text or counter, and records which operations did that.
 
-A default is stored as a register. Its first edit *expands* it: the register is deleted, and its value is written into
-an object of the real type. What that writes is a *copy*. A hidden register, the mark "copies", describes it.
+A default is stored as a register. Its first edit expands it: the register is deleted, and its value is written into
+an object of the real type. What that writes is a copy. A hidden register, the mark "copies", describes it.
 
 Two replicas that expand concurrently make two copies. The mark then has two concurrent writes, by which ``duplicates``
 finds and merges them. A replica that deletes or replaces the default writes ``VOID`` to the mark. A concurrent copy is
@@ -87,7 +87,7 @@ def add_copy(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
 
 
 def _fill(doc: DocumentWriter, handle: Any, value: Value) -> list[list[int]]:
-    """Write ``value`` into the object, and return the runs."""
+    """Write ``value`` into the object. Returns the sequence number and element count of each operation."""
     first = doc.upcoming
     match handle._store.kind:
         case "counter":

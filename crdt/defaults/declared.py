@@ -1,6 +1,7 @@
 """Writes defaults, and keeps a replaced or deleted one from coming back.
 
-A deletion leaves no tombstone, so a deleted default looks like one that was never declared. Only its mark remains.
+A deletion leaves no tombstone, so a deleted default looks like one that was never declared. Only its mark, a hidden
+metadata register, distinguishes the two.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Merges the copies that replicas made when they expanded one value at the same time.
+"""Removes the duplicate elements that result when several replicas first edit the same default concurrently.
 
-A *copy* is what one replica wrote when it turned a plain value into a list, set, text or counter (``copies``).
-Of equal elements, that of the oldest copy stays: the *original*. The others are its *duplicates*. An element that the
+A copy is what one replica wrote when it turned a plain value into a list, set, text or counter (``copies``).
+Of equal elements, that of the oldest copy stays: the original. The others are its duplicates. An element that the
 program removes is recorded as removed, since a copy that arrives later has it too. So is a key that the program deletes
 from a map in a list, since its duplicate may be removed before the delete arrives.
 
@@ -185,7 +185,7 @@ class _Leaf(NamedTuple):
 
 
 class _SequenceMerger:
-    """A list or a text, with the copies in it."""
+    """Merges the concurrent copies of a default within one list or text."""
 
     def __init__(self, doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
         self._doc = doc

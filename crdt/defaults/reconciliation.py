@@ -1,8 +1,8 @@
 """Repairs the defaults that the latest changes affect: merges duplicates, and removes defaults that have come back.
 
-A replica that lacks some changes may declare a deleted default again, or expand one that another has expanded. The
-marks (``marks``) reveal both cases, and ``engine.stale`` notes which groups of them to check. Repairs are ordinary
-writes.
+A replica that lacks some changes may declare a deleted default again, or expand one that another has expanded. Hidden
+metadata registers (``marks``) reveal both cases, and ``engine.stale`` notes which groups of them to check. Repairs are
+ordinary writes.
 """
 
 from __future__ import annotations

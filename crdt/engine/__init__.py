@@ -2,7 +2,7 @@
 
 A document is built in layers: ``tree`` finds objects by path, ``writer`` adds local writes, and ``intake`` adds the
 changes of other replicas. ``change`` and ``snapshot`` are the two forms in which state travels. ``retirement``,
-``census`` and ``garbage`` keep it from growing with its history.
+``gc_round`` and ``garbage`` keep it from growing with its history.
 """
 
 # A type registers its operations when it is imported, and a change from a peer may have those of any type.

@@ -1,7 +1,7 @@
-"""One round of garbage collection as its leader sees it. ``garbage`` runs it, and explains why it is safe.
+"""The leader's state for one round of tombstone collection. ``garbage`` runs it, and explains why it is safe.
 
-The *leader* is the replica that has begun the round. It lists its garbage, and writes a ``Barrier`` operation. Another
-actor *answers* with any change that depends on that barrier, which proves that it has seen the removals in the list.
+The leader is the replica that has begun the round. It lists its garbage, and writes a ``Barrier`` operation. Another
+actor answers with any change that depends on that barrier, which proves that it has seen the removals in the list.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ class Census:
     ) -> None:
         self.leader = leader
         self.barrier_seq = barrier_seq  # the sequence number of the ``Barrier`` in the leader's log
-        self.clock = list(clock)  # when the census was taken
+        self.clock = list(clock)  # when the round began
         self.closed = frozenset(closed)  # the actors that were retired by then, and need not answer
         self.parts = parts  # discarded from the end
         self.answered: dict[int, None] = {}  # by actor number
-        self.attempts = 0  # calls of ``collect_garbage`` since it was taken
+        self.attempts = 0  # calls of ``collect_garbage`` since the round began
 
     def on_applied(self, index: int, changes: Iterable[Change]) -> bool:
-        """Look for an answer in the changes of actor number ``index``. Returns False if the census must end."""
+        """Look for an answer in the changes of actor number ``index``. Returns False if the round must end."""
         for change in changes:
             if change.deps.get(self.leader, 0) >= self.barrier_seq:
                 self.answered[index] = None

@@ -1,13 +1,13 @@
 """A change is one committed transaction, and the unit in which replicas exchange their writes.
 
-In the body of a frame it is an *item*, ``[deps, step, operations, names, is_absolute]``:
+In the body of a frame it is an item, ``[deps, step, operations, names, is_absolute]``:
 
     deps         0, or a flat list of pairs: a reference to an actor, and the count of its operations that is needed
     step         the timestamp minus that of the actor's previous change
     names        the actors that references point to. It is left out if it is empty and the last field
     is_absolute  true if the timestamp has fallen, as that of a weak write does, and ``step`` is the timestamp itself
 
-The frame has the actor, the first sequence number and the first timestamp. The *standalone* form carries them itself.
+The frame has the actor, the first sequence number and the first timestamp. The standalone form carries them itself.
 
 Decoding checks every operation, so that applying a change cannot fail halfway.
 """
@@ -247,7 +247,6 @@ class FrameBody:
 
     @property
     def raws(self) -> list[Any]:
-        """The bytes of each item."""
         if self._raws is None:
             self._raws = _body_decode(self._body)
         return self._raws

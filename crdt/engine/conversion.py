@@ -1,4 +1,4 @@
-"""Replaces blocks by those of another format with the same entries. The state that they describe stays the same."""
+"""Converts the storage blocks of large maps between format versions, without changing their entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Packs the operations that create the records of a table, so that a change has each name only once.
+"""A compact encoding for bulk inserts into a table, in which a change has each field name only once.
 
 ``Creations`` is the sequence of those operations, with their sequence numbers and their meaning. So all code that reads
 a change sees ordinary ones. Under unused ids of a paged table, their result is stored as rows, and no object is made.
@@ -35,7 +35,7 @@ _Key = Annotated[str, Meta(max_length=SHORT_KEY)]
 
 
 class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
-    """For each id, a row with a value for each field. It is the only operation of its change.
+    """A bulk insert on the wire: one row of field values for each id. It is the only operation of its change.
 
     The tag lies apart from the others, since a program with types of its own may have taken the next free ones.
     """
@@ -67,7 +67,7 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
 
 
 class Creations(Sequence[Op]):
-    """For each record, a write of each register, an insertion into each list that has elements, and then its mark."""
+    """The operations of a bulk insert. Each record writes its registers, its non-empty lists, and then its mark."""
 
     __slots__ = ("_starts", "packed")
 
@@ -108,7 +108,7 @@ class Creations(Sequence[Op]):
         return all(store is None or (type(store) is MapStore and not store.present(self.packed.ids)) for store in maps)
 
     def perform(self, root: MapStore, dot: Dot, stamp: int) -> None:
-        """Store what the operations would leave, if they are ``are_new``. ``dot`` is that of the first."""
+        """Store what the operations would leave, provided that ``are_new`` is true. ``dot`` is that of the first."""
         table = root.open(self.packed.table, MapStore)
         marks = root.open(TABLE_MARKS + self.packed.table, MapStore).open(RECORDS, MapStore)
         if table.paged is not None and marks.paged is not None and stamp not in WEAK_STAMPS:

@@ -91,7 +91,7 @@ class EntryEncoder:
         return row_of(names.names, ranked)
 
     def _actors_in(self, stores: Iterable[Store]) -> list[int]:
-        """Return the actors that the objects name. A trial run of ``freeze`` finds them even in a custom type."""
+        """Return the actors that the objects name. A trial call of ``freeze`` finds them even in a custom type."""
         names = Ranks(self._names, ())
         names.ranks = _AskedRanks()
         for store in stores:

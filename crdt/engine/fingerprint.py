@@ -1,4 +1,4 @@
-"""Fingerprints: they show whether two replicas with the same changes have the same state, and which state stays.
+"""State fingerprints, which detect that two replicas with the same changes have diverged, and choose the winner.
 
 Honest operations commute. Forged ones need not, and no replica can recognise them all: a purge deletes the very
 elements by which a concurrent one would be judged, and a snapshot can contain anything. So replicas compare the result.

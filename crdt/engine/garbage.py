@@ -1,22 +1,22 @@
-"""Discards what removals leave behind, once no concurrent operation can still arrive.
+"""Garbage collection of tombstones: discards them once they are causally stable.
 
 A removal leaves metadata for operations that had not seen it: the dots of a remove-wins set, the totals of a counter,
 the tombstones of a text. Discarding that is itself an operation in a log. So all replicas discard the same, and equal
 clocks still mean equal states. In a join, what one side has seen and lacks, the other side discards too.
 
-A leader takes a *census* of such metadata, and then writes a ``Barrier``. Each replica answers with any change that
+To begin a round, a leader lists such metadata, and writes a ``Barrier``. Each replica answers with any change that
 depends on the barrier. Once all actors that are not retired have answered, any further operation comes from:
 
-1. an actor that has answered. It was written after the answer, so its author had seen all removals in the census.
+1. an actor that has answered. It was written after the answer, so its author had seen all removals in the list.
 2. a retired actor. An answer depends on all that its replica had accepted of that log, so the leader has it too. This
-   holds only for logs that were closed before the census (see ``retirement``).
+   holds only for logs that were closed before the round began (see ``retirement``).
 3. an actor that no replica knew of, or that the caller no longer waits for. Each operation that discards is defined so
    that it commutes with those (``Settle``, ``sequence.purge``).
 
-So the leader may then discard what is in the census and has not changed since.
+So the leader may then discard what is in the list and has not changed since.
 
 Two purges of one sequence must not be concurrent, so of two leaders one gives up (``Census.on_applied``). Each needs
-the other's answer, which arrives after the other's barrier. A snapshot may hide it, so a join ends a census too.
+the other's answer, which arrives after the other's barrier. A snapshot may hide it, so a join ends a round too.
 
 Source: causal stability, Baquero, Almeida and Shoker 2014 (arXiv:1710.04469, section 5). Here replicas answer, since
 none keeps the clocks of the others.
@@ -80,7 +80,7 @@ def _require_writable(doc: DocumentWriter) -> None:
 
 
 def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
-    """Finish the current census if all have answered, begin or repeat one if leading, and answer another leader."""
+    """Finish the current round if all have answered, begin or repeat one if leading, and answer another leader."""
     if doc.overtaken:
         doc.retire(*doc.overtaken)
     census = doc._census
@@ -113,7 +113,7 @@ def _other_writers(doc: DocumentWriter) -> list[int]:
 
 
 def _unanswered(doc: DocumentWriter, census: Census, is_awaited: IsAwaited) -> list[int]:
-    """Return the actors whose answers are still needed, including those that have appeared since the census."""
+    """Return the actors whose answers are still needed, including those that have appeared since the round began."""
     return [
         index
         for index in _other_writers(doc)
@@ -150,7 +150,7 @@ def _ask(doc: DocumentWriter) -> None:
 
 
 def _discard(doc: DocumentWriter, census: Census, is_valid: Callable[[], bool]) -> Iterator[Progress]:
-    """Write the operations that discard the census. Changes arrive between steps, so each step asks ``is_valid``."""
+    """Write the operations that discard the garbage. Changes arrive between steps, so each step asks ``is_valid``."""
     while census.parts and is_valid():
         garbage = census.parts[-1]
         store = doc.find(garbage.path, garbage.store)

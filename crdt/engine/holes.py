@@ -1,14 +1,14 @@
-"""Describes what a state has lost with its damaged blocks, and joins states without taking that loss for a removal.
+"""Tracks the key ranges lost to corrupt blocks (holes), and joins states without mistaking that loss for deletes.
 
 A removal leaves no tombstone: a side that has seen an operation and lacks its effect has removed it (``join_dots``). A
 state without one of its blocks would thus remove those entries on every replica. So it has a *hole* there, which means
 that for this range of keys it has not seen the operations in the hole's *gaps*.
 
 For each key, the result of a join lacks exactly the operations that both sides lack. A hole without gaps is closed. The
-result is *exact* if it equals what applying all of its operations would give. That is certain while each side has a
+result is exact if it equals what applying all of its operations would give. That is certain while each side has a
 prefix of every log for that key, or one side has all that the other has.
 
-A hole is *compacted* once later operations were applied to the damaged state and saved as part of it. Those that
+A hole is compacted once later operations were applied to the damaged state and saved as part of it. Those that
 referred to the lost entries have left no trace, or a wrong one, and a join of states cannot repeat them. The join then
 keeps the other side's version, and may be inexact in two ways. An entry that was deleted after the damage comes back.
 And if a writer's earlier edits of an object were lost, its later edits of that object are dropped, unless it is a
@@ -82,7 +82,7 @@ def as_compacted(holes: Holes) -> Holes:
 
 
 def _aligned(ours: Holes, theirs: Holes) -> Iterator[tuple[Hole, Hole]]:
-    """Cut the holes of both sides into pairs with equal ranges. A side that is whole there has a hole without gaps."""
+    """Split the holes of both sides into pairs with equal ranges. An intact side gets a hole without gaps."""
     edges = sorted({(hole.path, edge) for hole in (*ours, *theirs) for edge in (hole.start, hole.end)})
     for (path, start), (_, end) in pairwise(edges):
         our = _hole_at(ours, path, start)

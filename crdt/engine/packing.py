@@ -1,4 +1,4 @@
-"""Packs consecutive additions to a set, so that a change has their path only once. The set sees them unpacked."""
+"""A compact encoding for consecutive additions to a set, in which a change has the set's path only once."""
 
 from __future__ import annotations
 

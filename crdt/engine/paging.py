@@ -1,10 +1,10 @@
-"""Splits the state of a document into a trunk and the blocks of its large maps, and joins such states.
+"""Splits a document into its large maps, which are paged in blocks, and the unpaged rest. Also joins such states.
 
-Large maps are paged at two kinds of places: under a top-level key, and as a section of a table's marks. All else is the
-*trunk*, an ordinary snapshot that has the clock and is read whole. So the paged maps of two states never contain one
-another, and an operation finds its entry by the first steps of its path.
+Large maps are paged at two kinds of places: under a top-level key, and as a section of a table's metadata. All else is
+the unpaged part, an ordinary snapshot that has the clock and is read whole. So the paged maps of two states never
+contain one another, and an operation finds its entry by the first steps of its path.
 
-A *paged* map keeps its entries in blocks that are read on demand (``core.paged``, ``core.blocks``). So it need not fit
+A paged map keeps its entries in blocks that are read on demand (``core.paged``, ``core.blocks``). So it need not fit
 into memory, and saving it rewrites only the blocks that have changed.
 
 A map is paged once it has many entries. Tables are also paged by their bytes: all of them, once they are large

@@ -1,6 +1,6 @@
 """Closes the logs of actors that will not return, so that garbage collection need not wait for them.
 
-Another actor *retires* one with an operation that names the last sequence number of its log. Of several such ends the
+Another actor retires one with an operation that names the last sequence number of its log. Of several such ends the
 highest counts, so their order does not matter. Replicas then refuse what lies beyond the end. But some may have applied
 more before the retirement reached them, so two rules keep all equal:
 
@@ -29,8 +29,8 @@ from crdt.core.slots import Slots
 from crdt.core.value import Value, sorted_keys
 from crdt.types.map import MapStore
 
-# After another leader's barrier, a replica begins no census in this many calls of ``collect_garbage``. Otherwise two
-# leaders could end each other's census for ever. The pause is long enough if all replicas answer without delay.
+# After another leader's barrier, a replica begins no round in this many calls of ``collect_garbage``. Otherwise two
+# leaders could end each other's round for ever. The pause is long enough if all replicas answer without delay.
 BACKOFF_ATTEMPTS = 2
 
 

@@ -1,4 +1,4 @@
-"""Estimates what storing the changes of a document's large maps would write and free, without reading a block.
+"""Estimates how many bytes a compaction of a document's large maps would write and free, without reading a block.
 
 One edit rewrites its whole block, and one delete may free a large record. So the size of the changes says little about
 either figure.

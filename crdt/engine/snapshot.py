@@ -53,7 +53,7 @@ class _SnapshotFields(msgspec.Struct, array_like=True):
 
 
 class _ShortSnapshotFields(_SnapshotFields, array_like=True):
-    """For a tree with few top-level keys. Splitting it into entries right away saves one pass over their content."""
+    """The fields of a snapshot with few top-level keys. Splitting its tree into entries at once saves one pass."""
 
     tree: Entries  # type: ignore[assignment]
 
@@ -165,7 +165,6 @@ def _write_names(names: list[str]) -> list[int | str]:
 
 
 def write(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> bytes:
-    """Return the snapshot of a document."""
     return _encode(_fields(root, table, clock, hlc))
 
 

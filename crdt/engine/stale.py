@@ -1,4 +1,4 @@
-"""Notes which records and defaults have changed, so that indexes and reconciliation look at only those."""
+"""Tracks which records and defaults have changed, so that only those are indexed or repaired again."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Stale:
     __slots__ = ("defaults", "indexes", "warned_tables")
 
     def __init__(self) -> None:
-        self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # of tables, by key and model
+        self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # table indexes, by key and model
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
         self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item
 

@@ -408,7 +408,7 @@ class DocumentWriter(Tree):
             self._refs = []
         self._clock[self.index] = change.seq + len(ops) - 1
         if self._root.is_asked:
-            self._root.is_asked = False  # any change answers a census, by depending on its mark
+            self._root.is_asked = False  # any change answers the GC leader, by depending on its barrier
         self._stamp = change.hlc
         if self._digest is not None:
             self._digest = self._digest.after((change,))
@@ -496,7 +496,7 @@ class Transaction:
         self._ops: list[Op] = []
         self._undo: list[Any] = []  # objects and their mementos, alternating, which saves a tuple for each write
         self._grown: Store | None = None  # the object of the latest operation, if that only added (``Op.adds``)
-        self._paths: list[tuple[Step, ...]] = []  # of all writes, including those that were undone
+        self._paths: list[tuple[Step, ...]] = []  # the paths of all writes, including those that were undone
         self._must_prune = False  # whether an object on one of those paths may be empty now
         self.upcoming = 0  # the sequence number of the next operation
         self._stamp = 0  # timestamp of the change

@@ -20,7 +20,7 @@ UNKNOWN = 255  # in place of a code: the marks have to be read
 
 
 class Capture:
-    """The content of a document that does not change meanwhile: values, marks of records, and declared defaults.
+    """Reads the values, record metadata and declared defaults of a document, which must not change meanwhile.
 
     The marks of expanded defaults are left out: they name operations, which a restore does not repeat.
     """

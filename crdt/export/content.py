@@ -1,4 +1,4 @@
-"""The visible values of a document with their types, and without their history."""
+"""The in-memory form of an export: the visible values of a document with their types, and without their history."""
 
 from __future__ import annotations
 

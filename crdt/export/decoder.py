@@ -1,4 +1,4 @@
-"""Reads and checks a whole export. The entries of top-level maps and the marks of tables go to a spool."""
+"""Parses and validates an export. Top-level maps and table metadata go to a spool, which may spill to disk."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _unpack_marks = msgspec.msgpack.Decoder(Marks).decode
 
 @dataclass(slots=True)
 class Export:
-    """What a file has, by top-level key. Each of the ``keys`` has a value in either ``maps`` or ``objects``."""
+    """A decoded export, by top-level key. Each of the ``keys`` has a value in either ``maps`` or ``objects``."""
 
     keys: set[str] = field(default_factory=set)
     maps: dict[str, SpooledEntries[Content]] = field(default_factory=dict)
@@ -45,7 +45,7 @@ class Export:
             yield id, ExportedRecord(content, marks or UNMARKED)
 
     def size(self, key: str) -> int:
-        """About how many ``records`` it has."""
+        """Return the approximate number of ``records``."""
         return max(len(self.maps.get(key, ())), len(self.tables.get(key, ())))
 
 
@@ -68,7 +68,7 @@ def decode(text: str | bytes) -> Export:
 
 
 class Decoder:
-    """Like ``decode``, in short steps. After the last one, ``export`` is whole."""
+    """Decodes an export incrementally, in short steps. After the last one, ``export`` is complete."""
 
     def __init__(self, source: str | bytes | memoryview, spool: Spool) -> None:
         self._json = Scanner(source)
@@ -237,7 +237,7 @@ class Decoder:
                 yield
 
     def _attempt(self, path: Keys, read: Callable[..., Any], *arguments: Any) -> Any:
-        """The result of ``read``, or None from the first fault on."""
+        """Return the result of ``read``, or None once any read has failed."""
         if self._fault is None:
             try:
                 return read(*arguments)

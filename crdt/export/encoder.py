@@ -121,7 +121,7 @@ def _map(children: dict[str, Content]) -> str:
 
 
 def _child(step: str | int, content: Content, plain_kind: str) -> str:
-    """``plain_kind`` is what a value without a tag means in this place."""
+    """Encode a nested value. ``plain_kind`` is the type of an untagged value at this position."""
     kind = content.kind
     try:
         if kind == plain_kind:

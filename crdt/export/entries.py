@@ -1,4 +1,4 @@
-"""Keeps the entries of large maps packed in a spool, and reads them in the order of their keys.
+"""Buffers the entries of an export's large maps, on disk if necessary, and reads them back in key order.
 
 A file may have them in any order. So this is an external merge sort: they are written in sorted runs, and each reading
 merges the runs.

@@ -1,4 +1,4 @@
-"""Reads and writes the records of a table together with what their marks mean (``crdt.tables.reading``)."""
+"""Exports and restores the records of a table with their metadata, such as tombstones (``crdt.tables.reading``)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from crdt.types.register import RegisterStore, assign, is_weak
 
 
 class Marks(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """``state`` is None for a default, and for a record that was written through a plain map."""
+    """The metadata of a record. ``state`` is None for a default, and for a record written through a plain map."""
 
     state: Literal["created", "deleted"] | None = None
     parts: tuple[tuple[tuple[str, ...], Kind], ...] = ()

@@ -1,4 +1,4 @@
-"""Makes content and marks from parsed JSON.
+"""Converts the parsed JSON of an export to typed values (``Content``) and record metadata (``Marks``).
 
 It checks every limit of a document, so that no write of a restore is refused for its value.
 """
@@ -60,7 +60,7 @@ class ValueDecoder:
         self._increments = 0
 
     def content(self, node: Any, plain_kind: str, depth: int) -> Content:
-        """``plain_kind`` is what a value without a tag means in this place."""
+        """Decode one value. ``plain_kind`` is the type of an untagged value at this position."""
         kind, inner = _untagged(node)
         if kind is None and isinstance(node, dict | list):
             kind = "map" if isinstance(node, dict) else "list"

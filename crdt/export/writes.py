@@ -1,4 +1,4 @@
-"""The ordinary writes that make one object equal to its ``Content``. Only differences are written.
+"""Restores one object from an export, with ordinary writes. Only the differences from its ``Content`` are written.
 
 Each write fits a change. The generators yield where the document may change before they continue. That is never inside
 a list or a text, whose indices would shift.

@@ -1,7 +1,7 @@
-"""Finds an element of a sequence by its id.
+"""The per-actor index of a text or list, which finds an element by its id.
 
-Operations identify an element by its *id*: the actor, the sequence number of the insertion, and the offset within
-that. In memory, the elements of each actor are instead *numbered* from 1, so that text from many operations can be one
+Operations identify an element by its id: the actor, the sequence number of the insertion, and the offset within
+that. In memory, the elements of each actor are instead numbered from 1, so that text from many operations can be one
 span. An ``Author`` converts between the two, and finds the span of a number.
 """
 

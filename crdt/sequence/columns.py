@@ -1,4 +1,4 @@
-"""Encodes a sequence for snapshots and digests, and rebuilds it from a snapshot.
+"""The columnar, run-length encoding of a text or list, for snapshots and digests.
 
 Replicas split their spans at different places, but equal states must have equal bytes. So the unit here is the *run*:
 as many adjacent spans as continue each other and are all visible or all tombstones. The columns are:

@@ -1,4 +1,4 @@
-"""Turns a new version of a text into small edits, which merge with concurrent ones as a replacement would not."""
+"""Diffs two versions of a text into small edits. Unlike a full replacement, these merge with concurrent edits."""
 
 from __future__ import annotations
 

@@ -1,13 +1,13 @@
 """The operations that insert into a sequence and remove from it, in the form in which they are sent.
 
 They name elements by id, since an index means something else on each replica. The author's own operations are named by
-their *distance* back from this one, which usually takes one byte. Other actors are named by a *reference* into the
+their distance back from this one, which usually takes one byte. Other actors are named by a reference into the
 names of the change.
 
 A forged operation may name an element that does not exist. It must not fail, since part of its change may be applied
 already. So such an insertion goes to the root, and such a removal does nothing.
 
-The *id* of an element is its actor, the sequence number of its insertion, and its offset in that insertion. An edge is
+The id of an element is its actor, the sequence number of its insertion, and its offset in that insertion. An edge is
 the parent and the side at which an insertion is attached to the tree (``fugue``).
 """
 

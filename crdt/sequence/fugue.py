@@ -1,10 +1,10 @@
-"""Orders the elements of a sequence so that all replicas agree, in whatever order the insertions arrive.
+"""The Fugue sequence CRDT: orders the elements of a text or list equally on all replicas, in any delivery order.
 
 Each element is a left or right child of another in a tree, and the sequence is that tree's in-order traversal. An
 insertion names its parent and side, its edge. Siblings are sorted by the names of their actors. What an actor types
 at one place is one subtree, so concurrent texts are not interleaved, whether they were typed forwards or backwards.
 
-A removed element stays as a *tombstone* without content, since a concurrent insertion may name it as its parent.
+A removed element stays as a tombstone without content, since a concurrent insertion may name it as its parent.
 
 A chain of right children by one actor is stored as one span, as in Yjs. A span is split before anything is attached
 inside it, so it has children only to the left of its first element and to the right of its last.
@@ -242,7 +242,7 @@ class Fugue:
             span = left[0] if type(left) is list else left  # type: ignore[assignment]
 
     def split(self, span: Span, size: int) -> Span:
-        """Cut ``span`` after ``size`` elements. Returns the right part."""
+        """Split ``span`` after ``size`` elements. Returns the right part."""
         first = span.first + (size << INDEX_BITS)
         edge = (first - ONE) << 1 | RIGHT
         content = span.content

@@ -1,6 +1,6 @@
 """The state and the operations of a list, whose elements are plain values or objects such as maps.
 
-The element of an object holds only a marker with its type. The object itself is stored under the *name* of that
+The element of an object holds only a marker with its type. The object itself is stored under the name of that
 element, which is its id with the actor spelled out. So it stays the same object when it is moved, and two concurrent
 insertions make two objects.
 
@@ -34,7 +34,6 @@ REVIVED = b"\xc1"  # the marker of an object that was removed, but has a survivi
 
 
 def mark_of(kind: str) -> bytes:
-    """Return the marker of an object of this type."""
     return REVIVED + kind.encode()
 
 

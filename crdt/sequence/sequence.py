@@ -1,4 +1,4 @@
-"""Makes the tree of ``fugue`` an object of a document, with deletion, undo, snapshots and garbage collection."""
+"""The CRDT state of a text or list: adds deletion, undo, snapshots and garbage collection to the ``fugue`` tree."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ class SequenceStore(Fugue, Store):
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
         ranges = purgeable(self, sorted(self.between(actor, edges) for actor, edges in found if actor in self.authors))
-        del ranges[RANGES_MAX:]  # elements that are visible again can split the ranges. The next census finds the rest
+        del ranges[RANGES_MAX:]  # elements that are visible again can split the ranges. The next round finds the rest
         if ranges:
             targets = write_targets(self, ranges, doc)
             known = more_limits(known_children(self, ranges), doc)

@@ -177,7 +177,7 @@ class Spans:
         self._insert(leaf, leaf.children.index(span), new)
 
     def split(self, span: Span, right: Span, content: Any) -> None:
-        """Cut ``right`` off the end of ``span``, which keeps ``content``. No index changes."""
+        """Split ``right`` off the end of ``span``, which keeps ``content``. No index changes."""
         span.content = content
         span.size -= right.size
         leaf = self._leaves[span.leaf]

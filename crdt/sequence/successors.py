@@ -1,4 +1,4 @@
-"""The elements after a cursor, by which it finds its place once garbage collection has dropped its own element.
+"""Records the elements that follow a cursor, so that it keeps its position if its own element is garbage-collected.
 
 The cursor carries their names, so the sequence keeps nothing for it, and it works on any replica at any later time.
 """

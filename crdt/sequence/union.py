@@ -258,7 +258,7 @@ class SiblingOrder:
     def __init__(self, theirs: list[Span], seniority: Callable[[Span], Any]) -> None:
         self._positions = {span.first: position for position, span in enumerate(theirs)}
         self._seniority = seniority
-        # Of the span that was added last: its position on their side, its seniority, and its index on ours.
+        # Describes the span that was added last: its position on their side, its seniority, and its index on ours.
         self._last_position = len(theirs)
         self._last_seniority: Any = None
         self._last_index = 0

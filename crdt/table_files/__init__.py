@@ -1,4 +1,4 @@
-"""Tables as CSV, JSON, JSON Lines and workbooks, as spreadsheets and other programs save them.
+"""Imports and exports tables as CSV, JSON and JSON Lines, and imports Excel workbooks.
 
 ``reading`` makes records from a file, and ``writing`` makes a file from records. Both follow the ``columns`` of a
 model, and work on a batch of rows at a time.

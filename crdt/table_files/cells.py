@@ -1,4 +1,4 @@
-"""Reads the text of a cell as the plain value of its field."""
+"""Parses the text of an imported cell into a value of its field's type."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the cells of one column, a batch at a time, and keeps what the whole column has to agree on."""
+"""Parses one column of an imported file in batches, and tracks the number and date format that its cells share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The columns of a model: their names, and what their cells hold."""
+"""Maps the fields of a record class to the columns of a file: their names, and the types of their cells."""
 
 from __future__ import annotations
 

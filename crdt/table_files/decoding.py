@@ -42,7 +42,7 @@ class FileText:
                 break
 
     def blocks(self, stage: str = "") -> Iterator[str]:
-        """Begin a pass."""
+        """Yield the text in blocks, from the start of the file."""
         name = self._encoding.removesuffix("-sig").upper()
         problem = Problem(f"the file is {name}, but this line is not", "correct it, or save the file again")
         blocks = _decoded(self._source, self._encoding, problem, stage)

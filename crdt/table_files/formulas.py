@@ -1,4 +1,4 @@
-"""Keeps a text from becoming a formula in a spreadsheet, with a leading apostrophe (OWASP, "CSV Injection").
+"""Escapes exported text with an apostrophe, so that spreadsheets do not run it as a formula (OWASP, "CSV Injection").
 
 Law: ``unprotected(protected(text)) == text``. An apostrophe before anything else, as in "'t Hooft", is part of the
 text. A blank text gets an apostrophe too, which sets it apart from an empty cell. So does one that looks

@@ -21,7 +21,7 @@ TITLE_ROWS_MAX = 50  # guess: more than the heading of a bank statement
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """``rows`` begins a pass through all rows, and takes its stage. The other fields apply only to CSV."""
+    """Rows of text cells. ``rows(stage)`` begins a pass through all of them. The other fields apply only to CSV."""
 
     rows: Callable[[str], Iterator[GridRow]]
     separator: str = ""

@@ -1,4 +1,4 @@
-"""Finds the ids that a file has twice. They are kept in a temporary database, since they need not fit into memory."""
+"""Detects duplicate ids in an imported file. It uses a temporary database, since they may not fit into memory."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class _Scanner:
         self._newlines = io.IncrementalNewlineDecoder(None, translate=True)
         self._buffer = ""
         self._at = 0  # the next character in the buffer
-        self._line = 1  # of that character
+        self._line = 1  # the line number of that character
         self._dropped = 0  # how many characters the first line of the buffer had before it
 
     def lines(self) -> Iterator[tuple[int, Any, int]]:
@@ -109,7 +109,7 @@ class _Scanner:
             try:
                 value, end = DECODER.raw_decode(self._buffer, self._at)
             except json.JSONDecodeError as wrong:
-                # The end of the buffer may have cut a valid value.
+                # The end of the buffer may have truncated a valid value.
                 offset = wrong.pos - self._at
                 if len(self._buffer) - self._at > ROW_CHARS_MAX or not self._read_more():
                     self._refuse_syntax(wrong.msg, self._at + offset)
@@ -120,7 +120,7 @@ class _Scanner:
                 problem = Problem("a number is too long, or a value is nested too deeply", "correct it", self._line)
             else:
                 size = end - self._at
-                # A bare number that the buffer has cut is valid too, also if the cut is behind its "e-".
+                # A truncated number still parses, even if the buffer ends after its "e-".
                 if len(self._buffer) - end <= len("e-") and size <= ROW_CHARS_MAX and self._read_more():
                     continue
                 self._advance(self._at + size)

@@ -1,4 +1,4 @@
-"""Converts between plain values and JSON. What JSON lacks has the tag that it has in the export of a space.
+"""Converts the values of records to JSON and back. Types that JSON lacks are tagged as in the export of a space.
 
 This uses ``json``, since msgspec keeps the last of two equal keys in silence.
 """
@@ -83,7 +83,7 @@ def from_json(value: Any, options: Sequence[Form]) -> Value:
 
 
 def read_bytes(text: str) -> bytes:
-    """Raises ``BadCell``."""
+    """Decode Base64. Raises ``BadCell``."""
     try:
         return base64.b64decode(text, validate=True)
     except ValueError:

@@ -1,7 +1,7 @@
 """Reads numbers with a decimal point or a decimal comma, and with separators between thousands.
 
-"1,234" has two readings. Another cell has to prove one, as "4,20" and "1,234,567" do. A proof in its own column comes
-first. Otherwise the other columns of numbers count, if they agree.
+"1,234" is ambiguous. Another cell has to settle the format, as "4,20" and "1,234,567" do. Cells in the same column take
+precedence. Otherwise the other columns of numbers count, if they agree.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class NumberReader:
         return [*map(_FROM_DIGITS[self._kind], cells)]
 
     def read(self, cell: str) -> Value:
-        """Raises ``BadCell``."""
+        """Parse one cell as a number. Raises ``BadCell``."""
         if self._kind != "int" and _INFINITY.fullmatch(cell):
             return cell if self._kind == "decimal" else float(cell)
         return self.convert(self._reading(cell), cell)

@@ -1,4 +1,4 @@
-"""What is wrong with a file, where it is, and what to do about it."""
+"""The errors of a table import. Each has its row and column in the file, a description and a remedy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ QUOTED_CHARS_MAX = 60
 
 
 class Problem(NamedTuple):
-    """``row`` is the number that a spreadsheet or an editor shows, or 0 for the whole file."""
+    """One error in a file. ``row`` is the number that a spreadsheet or an editor shows, or 0 for the whole file."""
 
     text: str
     remedy: str
@@ -62,7 +62,7 @@ class Problems:
             self._shown.append(problem)
 
     def check(self) -> None:
-        """Raise ``BadFile`` if there is any."""
+        """Raise ``BadFile`` if any problem was added."""
         if self.count:
             raise BadFile(sorted(self._shown, key=lambda problem: problem.row), self.count, self.unit)
 

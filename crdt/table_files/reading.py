@@ -1,4 +1,4 @@
-"""Makes checked records from a file of any size, in bounded memory.
+"""Reads validated records from a CSV, JSON or Excel file of any size, in bounded memory.
 
 The file is read in passes. The first ones find the encoding, the header, and the cells that prove how numbers and dates
 are written; each ends as soon as it can. The last one makes the records. Only its end shows that the file is good.
@@ -84,7 +84,7 @@ def _text_reader(text: FileText, file_name: str) -> Callable[[ExpectedNames, lis
 
 
 class ImportedTable:
-    """``unit`` is the word for a row of this format. ``absent_fields`` has the keys that have no column."""
+    """A file being imported. ``unit`` is its word for a row. ``absent_fields`` has the keys without a column."""
 
     def __init__(self, sheet: Sheet, header: SheetHeader, reader: RecordReader, notices: list[str]) -> None:
         self._sheet = sheet
@@ -93,7 +93,7 @@ class ImportedTable:
         self._notices = notices
         self.unit = sheet.unit
         self.absent_fields = [column.key for column in header.absent]
-        self.count = 0  # of the records that are read
+        self.count = 0  # the number of records read so far
         self._survey()
 
     def _survey(self) -> None:

@@ -1,4 +1,4 @@
-"""Makes checked records from the cells of a batch of rows."""
+"""Converts the rows of an imported file to records, and validates them with the table's model."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class RecordReader:
         self.readers = {at: ColumnReader(sheet, sheet.names[at], column) for at, column in header.columns.items()}
         self._keys = [column.key for column in header.columns.values()]
         self._has_nested = any(column.kind in ("nested", "any") for column in header.columns.values())
-        self._problems: list[Problem] = []  # of the current batch
+        self._problems: list[Problem] = []  # found in the current batch
 
     def read(self, batch: Batch) -> tuple[list[ImportedRecord], list[Problem]]:
         """Return the records of the rows that have no problem, and the problems in the order of their rows."""

@@ -1,4 +1,4 @@
-"""The rows of a file, whatever its format, and the meaning of the names above them."""
+"""A format-independent view of an imported file's rows, and the matching of its header to the fields of a model."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Batch(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """``name_rows`` has the row in which each name first appears, and ``unit`` is the word for a row.
+    """The header and rows of a file. ``name_rows`` has the first row of each name; ``unit`` is the word for a row.
 
     ``rows`` begins a pass through the file, and takes its stage for reports of progress. Only CSV has a ``separator``.
     """
@@ -46,7 +46,7 @@ class Sheet:
     is_json: bool = False
 
     def batches(self, stage: str) -> Iterator[Batch]:
-        """Begin a pass."""
+        """Iterate over all rows in batches, from the start of the file."""
         rows = self.rows(stage)
         while taken := _next_rows(rows):
             fitting = [row for row in taken if isinstance(row, SheetRow)]
@@ -95,7 +95,7 @@ class SheetHeader:
         self._known = expected.columns
         self._problems = Problems(sheet.unit)
         self.columns: dict[int, Column] = {}  # by the index of their cell in a row
-        self.id_index: int | None = None  # of the cell with the id
+        self.id_index: int | None = None  # the index of the id column
         if sheet.names and expected.id_name is not None:  # JSON without an object has no names
             self.id_index = self._find_id(expected.id_name)
         for index, name in enumerate(sheet.names):

@@ -13,7 +13,7 @@ ROW_CHARS_MAX = 16 << 20  # far more than a record can have; an unclosed quote m
 
 
 class Source:
-    """``file`` is seekable. A new pass ends the previous one, since they share its position."""
+    """A seekable input file. A new pass ends the previous one, since they share the file's position."""
 
     def __init__(self, file: IO[bytes], progress: Progress) -> None:
         self.file = file
@@ -25,7 +25,7 @@ class Source:
         return self.file.read(size)
 
     def blocks(self, stage: str = "") -> Iterator[bytes]:
-        """Begin a pass. It reports its progress if it has a ``stage``."""
+        """Read the file in blocks, from its start. Progress is reported if ``stage`` is given."""
         self.file.seek(0)
         while block := self.file.read(BLOCK_BYTES):
             yield block

@@ -1,6 +1,6 @@
 """Reads dates, times and durations, and returns them in the form of ISO 8601.
 
-03/04/2026 has two readings. Another cell of its column has to prove one, as 13/04/2026 does. With points, the day
+03/04/2026 is ambiguous. Another cell of its column has to settle the order, as 13/04/2026 does. With points, the day
 comes first: no regional format of spreadsheets has them after a leading month.
 """
 
@@ -113,7 +113,7 @@ def _date(year: str, month: str, day: str) -> date | None:
 
 
 def read_time(cell: str) -> str:
-    """Raises ``BadCell``."""
+    """Parse a time of day. Raises ``BadCell``."""
     found = _TIME.fullmatch(cell)
     if found is None:
         raise _not_a_time(cell)
@@ -138,7 +138,7 @@ def _not_a_time(cell: str) -> BadCell:
 
 
 def read_duration(cell: str) -> str:
-    """Raises ``BadCell``, also for 1:30, which may be hours or minutes."""
+    """Parse a duration. Raises ``BadCell``, also for 1:30, which may be hours or minutes."""
     if cell.lstrip("+-").startswith("P"):
         return cell
     days = _DAYS.match(cell)

@@ -1,4 +1,4 @@
-"""Recognises a last row that totals the others. Imported as a record, it would double each sum."""
+"""Detects a totals row at the end of an imported file. Imported as a record, it would double each sum."""
 
 from __future__ import annotations
 

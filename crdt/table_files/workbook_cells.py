@@ -1,4 +1,4 @@
-"""Gives the cells of a workbook the texts that CSV would have. Two classes mark those that a text cannot stand for."""
+"""Converts Excel cells to the text that CSV would have. Numbers and errors get classes of their own."""
 
 from __future__ import annotations
 

@@ -147,13 +147,13 @@ class _Formulas:
     def __init__(self, source: Source, title: str) -> None:
         self._source = source
         self._title = title
-        self._workbook: Any = None  # loaded at the first question, which most files never cause
+        self._workbook: Any = None  # loaded on first use, which most files never need
         self._rows: Iterator[tuple[Any, ...]] = iter(())
         self._row: tuple[Any, ...] = ()
-        self._number = 0  # of that row
+        self._number = 0  # the number of that row
 
     def has(self, number: int, index: int) -> bool:
-        """Ask in the order of the rows."""
+        """Whether this cell has a formula. Calls must come in ascending order of rows."""
         if self._workbook is None:
             self._workbook = _load(self._source, has_results=False)
             self._rows = _all_rows(self._workbook[self._title])

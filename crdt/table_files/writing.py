@@ -1,4 +1,4 @@
-"""Writes records as CSV or JSON Lines, in forms that ``reading`` takes back unchanged."""
+"""Writes records as CSV or JSON Lines, so that importing the file gives the same records."""
 
 from __future__ import annotations
 
@@ -57,7 +57,6 @@ def _lines(rows: Iterable[Iterable[str]]) -> str:
 
 
 def _cells(values: list[Value], column: Column | None) -> Iterable[str]:
-    """The cells of one column."""
     classes = set(map(type, values))
     if classes == {int}:
         return map(str, values)

@@ -1,7 +1,7 @@
 """Finds who last wrote each field of a record, and when.
 
 A register stores both. Counters, sets, lists and texts store no time, and a removal leaves no trace. So each edit of
-such a field also writes the mark ``changed/ID/FIELD``, a register of which only the author and the timestamp count.
+such a field also writes ``changed/ID/FIELD``, a hidden register of which only the author and the timestamp count.
 """
 
 from __future__ import annotations

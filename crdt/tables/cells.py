@@ -3,10 +3,10 @@
 A *cell* is a value as SQL sees it. Cells sort as their values do, but different values can share one: SQLite rounds
 decimals, and has no dates or enums. So an indexed field has two more columns:
 
-    detail   a text whose first character is the *kind* of the value. The rest orders the values that share a cell
+    detail   a text whose first character is the kind of the value. The rest orders the values that share a cell
     amount   what a sum adds, where that is not the cell
 
-A cell and its detail are a *key*. Equal values have equal keys, and the keys of one kind sort as their values do.
+A cell and its detail are a key. Equal values have equal keys, and the keys of one kind sort as their values do.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ TEXT = "t"
 NUMBER = "n"
 NAIVE = "l"
 AWARE = "w"
-UNHASHABLE = "}"  # this kind and the next are *opaque*: their keys have no order, and only narrow down equal values
+UNHASHABLE = "}"  # this kind and the next are opaque: their keys have no order, and only narrow down equal values
 HASHED = "~"  # followed by Python's hash, which is valid only in this process
 _KINDS = {
     NO_VALUE: NONE,

@@ -1,4 +1,4 @@
-"""What has changed in a record, and who has changed it."""
+"""The change objects that a table returns and its watches deliver: the old record, the new one, and the writer."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Removes the earliest records of a table together with their tombstones, so that a log does not grow.
+"""Implements ``Table.expire``: removes the oldest records and their tombstones, so that a log table stays bounded.
 
-It writes ordinary deletes of what this replica has seen, and stores no horizon: one wrong call would then harm the
-table for good. Without a tombstone nothing hides what a concurrent edit brings back, so the next call removes that.
+It writes ordinary deletes of what this replica has seen, and stores no cutoff: one wrong call would then harm the table
+for good. Without a tombstone nothing hides what a concurrent edit brings back, so the next call removes that.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Stores a field in the records that lack it, with a weak timestamp that loses to every ordinary write."""
+"""Implements ``Table.fill``: backfills a new field, with a low timestamp that loses to every ordinary write."""
 
 from __future__ import annotations
 

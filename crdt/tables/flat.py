@@ -1,4 +1,4 @@
-"""Reads, creates and deletes *flat* records, many at a time: those whose fields are registers, or lists of values.
+"""The fast path for bulk reads, inserts and deletes of flat records, whose fields are registers or lists of values.
 
 In a paged table such a record is a row (``core.rows``), for which no object is made. The results and the operations are
 those of ``reading`` and ``writing``, which handle all other records.

@@ -1,4 +1,4 @@
-"""The log and the locks that tables use. This package is pure, so the code above it provides them."""
+"""The logger and the locks that tables use. They are injected, so that ``crdt`` imports no logging or threading."""
 
 from __future__ import annotations
 

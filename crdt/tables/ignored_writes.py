@@ -1,4 +1,4 @@
-"""Refuses a write that the model would not show, because it converts the fields of an earlier version at each read.
+"""Rejects a write that would be invisible, because the model migrates the record's old fields again at each read.
 
 A write stores only what differs from the record as the model shows it. The old fields stay, and a validator that
 prefers them then hides the new value. A value may also read back differently for a good reason, such as a merged

@@ -1,4 +1,4 @@
-"""Keeps one table of the mirror equal to the records that fit a model, and answers queries from it.
+"""A table's query index: keeps an SQLite copy (``mirror``) of its valid records current, and runs queries on that.
 
 A write only notes the id of its record. The next query reads the noted records again, unless a node has done that in
 the meantime, a few in each turn of its loop.
@@ -8,7 +8,7 @@ for which these blocks were out of date. Blocks are named by their content. So w
 crash, a snapshot or a restored backup, only those ids and the blocks that differ have to be read again.
 
 That holds only if the file is intact, and if the model reads a record as it did then: validators and factories can
-depend on anything. So a *check* derives each row from its record again, in the background. It corrects the rows that
+depend on anything. So a check derives each row from its record again, in the background. It corrects the rows that
 differ, and gives up a file whose structure is damaged.
 """
 
@@ -53,7 +53,7 @@ UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the t
 UNSAVED_MAX = 65_536  # changed rows that are, however large the table. This bounds the time of a commit
 WRITTEN_MAX = 1024  # ids that a commit lists by themselves, instead of all for which the blocks are out of date
 
-Blocks = list[Sequence[Block]]  # of each map that the table reads
+Blocks = list[Sequence[Block]]  # the blocks of each map that the table reads
 Positions = tuple[bytes, bytes]  # a half-open range of ids, each encoded by ``position_of``
 
 
@@ -103,7 +103,6 @@ class Index:
                 self.on_behind()
 
     def invalidate_all(self, ids: Sequence[str]) -> None:
-        """Note that these records may have changed."""
         if self.table is None:
             return
         before = len(self._stale)
@@ -190,7 +189,7 @@ class Index:
         return True
 
     def _prepared(self, doc: DocumentWriter) -> MirrorTable:
-        """Return its table, with the columns that are wanted. If all records are stale, list them."""
+        """Return the SQLite table, with the wanted columns. If all records are stale, list them."""
         table = self._new_table() if self.table is None or self._lacks_fields else self.table
         if self._needs_all_columns and not table.summary.has_all_columns:
             table.add_other_columns()
@@ -265,7 +264,6 @@ class Index:
         return self._answer(doc, lambda table: self._lookup(doc, table, query).ids())
 
     def count(self, doc: DocumentWriter, query: Query) -> int:
-        """The number of records that match."""
         if not query.conditions:
             return self._answer(doc, lambda table: table.summary.valid)
         return self._answer(doc, lambda table: self._lookup(doc, table, query).count())
@@ -339,7 +337,7 @@ class Index:
         self.mirror.guarded(fill)
 
     def complete(self, doc: DocumentWriter) -> MirrorTable:
-        """Return its table, with all fields of all records. Call it through ``Mirror.guarded``."""
+        """Return the SQLite table, with all fields of all records. Call it through ``Mirror.guarded``."""
         self._prepared(doc)
         table = self._caught_up(doc)
         while self._unfilled:
@@ -360,7 +358,7 @@ class Index:
         self._report_change()
 
     def drop(self) -> None:
-        """Delete its rows, and leave the mirror."""
+        """Delete the rows of this index, and remove it from the mirror."""
 
         def drop() -> None:
             if self.table is not None:

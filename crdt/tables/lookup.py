@@ -1,4 +1,4 @@
-"""Answers ``select``, ``count`` and ``sum`` from an up-to-date table of the mirror.
+"""The query planner for ``select``, ``count`` and ``sum``, which runs on the SQLite copy of a table (``mirror``).
 
 Each condition on an indexed field becomes a span of keys, which SQLite tests. Other conditions are tested on the
 records. SQLite's statistics say nothing about the size of a range, so it is told which span to walk.

@@ -1,4 +1,4 @@
-"""The mirror of a document: one SQLite database with the rows of all its indexes. It is derived, local data.
+"""The mirror of a document: a local SQLite copy of its tables, for indexes and SQL. It can always be rebuilt.
 
 It begins in memory. A node moves it to a file once a table is large. If that file fails, all is built again in memory.
 """

@@ -1,4 +1,4 @@
-"""The SQLite database of a mirror. It has a ``MirrorTable`` for each index, and two tables that those share.
+"""The SQLite database behind a document's query indexes. It has a ``MirrorTable`` for each, and two shared tables.
 
     unfit    the ids of the records that do not fit their model
     notes    what is needed to continue after a restart, each after its checksum
@@ -101,7 +101,7 @@ class _Copies:
 
 
 class MirrorDatabase:
-    """``connect_again`` opens another connection to its file, in the mode "ro" or "rw". It is None in memory."""
+    """Wraps the connection. ``connect_again`` opens another in the mode "ro" or "rw", and is None in memory."""
 
     def __init__(self, connection: Connection, connect_again: Callable[[str], Connection] | None = None) -> None:
         self.connection = connection
@@ -109,7 +109,7 @@ class MirrorDatabase:
         self.execute = connection.execute
         self.unsynced_commits = 0
         self._version = object()  # is replaced by each write
-        self._spare: list[Snapshot] = []  # of this version, and not in use
+        self._spare: list[Snapshot] = []  # unused copies of the current version
         self._copies = _Copies()
         self.execute(SHRINKING)
         for statement in _SCHEMA:
@@ -159,7 +159,6 @@ class MirrorDatabase:
         return [name for (name,) in self.execute(select, (prefix, prefix + "~"))]
 
     def drop(self, name: str) -> None:
-        """Delete the table ``name``, if there is one."""
         self.write(f"DROP TABLE IF EXISTS {quoted(name)}")
         for shared in (NOTES, UNFIT):
             self.write(f"DELETE FROM {shared} WHERE name = ?", [(name,)])

@@ -1,4 +1,4 @@
-"""The rows of one index in the mirror: one for each record that fits the model.
+"""The SQLite table behind one query index. It has a row for each record that is valid for the model.
 
     id, length     the id, and its size in bytes. Together they sort like positions in blocks
     cN, dN, aN     the cell, the detail and the amount of the indexed field N (``cells``)
@@ -55,7 +55,7 @@ class Span(NamedTuple):
     only: Key | None = None
 
     def condition(self) -> tuple[str, Sequence[Cell]]:
-        """Return its SQL and the parameters of that."""
+        """Return the SQL condition for this span, and its parameters."""
         cell = f"c{self.column}"
         detail = f"d{self.column}"
         if self.only is not None and self.only.is_opaque:
@@ -160,7 +160,7 @@ class MirrorTable:
         return [*map(_id_of, self.database.execute(select, (self.name, *ids)))]
 
     def replace(self, ids: Sequence[str], rows: list[Row], unfit: list[str]) -> int:
-        """Make ``rows`` and ``unfit`` all that it has for ``ids``. Returns the number of changes."""
+        """Replace the entries for ``ids`` by ``rows`` and the invalid ids ``unfit``. Returns the number of changes."""
         changes = self._replace_rows(self.stored_rows(ids), rows) + self._replace_unfit(self.stored_unfit(ids), unfit)
         self.uncommitted += changes
         return changes
@@ -432,5 +432,4 @@ def _length_and_id(position: bytes) -> tuple[int, str]:
 
 
 def _marks(values: Sequence[Any]) -> str:
-    """Return a placeholder for each of ``values``."""
     return ", ".join("?" * len(values))

@@ -2,8 +2,8 @@
 
 Each record is read back before it is written. So a table rejects a record that it could not return later.
 
-A *model* is the class of the records. A ``Form`` describes a type annotation (``typed.forms``), and a ``Shape`` the
-shared type that stores it. An *item* is a model or dict inside a list. An empty list, set, text or map in an item is
+A model is the class of the records. A ``Form`` describes a type annotation (``typed.forms``), and a ``Shape`` the
+shared type that stores it. An item is a model or dict inside a list. An empty list, set, text or map in an item is
 not stored, and neither is a counter at 0, so reading adds those fields back.
 """
 
@@ -49,7 +49,7 @@ Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program an
 
 
 class PlainModel(Hashable, Protocol):
-    """What a table of plain values needs of a model."""
+    """The model interface that ``Rows`` uses. It is backed by a record class, or by a client's schema."""
 
     shape: Shape
 
@@ -64,7 +64,7 @@ class PlainModel(Hashable, Protocol):
 
 
 class Model:
-    """What a table knows of the class of its records. Raises ``InvalidValue`` for a class that it cannot store."""
+    """Describes the record class of a table. Raises ``InvalidValue`` for a class that cannot be stored."""
 
     def __init__(self, converter: Converter) -> None:
         self._converter = converter

@@ -1,4 +1,4 @@
-"""Describes a model to a node that does not have its class, so that the node can write and query for a client.
+"""Serialises a record class as a schema (an outline), so that a node without the class can serve a client's table.
 
 Validators cannot be sent. So the node checks only what the outline describes, and passes each record that fails to the
 client, which decides. If the model has further checks, the client also validates each record that a query counts.
@@ -86,7 +86,7 @@ class TypeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Outline(msgspec.Struct, frozen=True):
-    """``shapes`` begins with that of a record. ``is_complete``: a record that fits ``type`` also fits the model."""
+    """A model's schema. ``shapes[0]`` is the record. If ``is_complete``, fitting ``type`` implies fitting the model."""
 
     shapes: tuple[ShapeOutline, ...]
     type: TypeOutline
@@ -99,7 +99,7 @@ class Outline(msgspec.Struct, frozen=True):
 
 @lru_cache(TYPES_CACHED)
 def outline_of(model: Model) -> Outline:
-    """What a node needs to know of ``model``."""
+    """Return the schema of ``model``, for a node that lacks its class."""
     writer = _TypeWriter()
     described = writer.describe(model.root, (), ())
     return Outline(_shape_outlines(model.shape), described, writer.is_complete)

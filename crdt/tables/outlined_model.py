@@ -1,4 +1,4 @@
-"""Builds a model from a client's outline, so that the node can check stored records and index their scalar fields."""
+"""Builds a model from a client's schema (``outline``), so that the node can validate and index stored records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a query means: its conditions, its order and its sum."""
+"""The semantics of table queries: how records are filtered, sorted and summed. ``lookup`` adds the use of indexes."""
 
 from __future__ import annotations
 

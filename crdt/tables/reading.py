@@ -5,7 +5,7 @@ registers in a hidden map:
 
 - ``records/ID`` is None after a delete. Else it lists the *parts* that the record was created with: its maps, lists,
   sets, texts and counters, each as a path and a kind. A creation wins over a concurrent delete, since it is whole.
-  Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
+  Of two concurrent creations, the later one replaces what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
 - ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
@@ -95,7 +95,7 @@ class StoredRecord:
         self.path = (key, id)
         self.parts: Parts = {}
         self.value: Value = ABSENT
-        self.item_names: dict[Keys, list[Name]] = {}  # of each list with items
+        self.item_names: dict[Keys, list[Name]] = {}  # the item ids of each list
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         # By part, the concurrent creations that have lost: the dot of the last operation of each, and its ``amount``.
         self._replaced: dict[Keys, dict[Dot, int]] = {}

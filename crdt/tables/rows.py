@@ -1,4 +1,4 @@
-"""``Rows``: a table of plain values. A node uses it also for a client, whose classes it does not have."""
+"""The untyped layer below ``Table``, with records as plain values. A node also serves its clients' tables with it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Rows:
         self._indexed = indexed
 
     def get(self, id: str) -> Value:
-        """The record, or ``ABSENT``."""
+        """Return the record, or ``ABSENT``."""
         return plain_record(self.doc, self.key, id)
 
     def existing(self, id: str) -> StoredRecord:
@@ -100,7 +100,6 @@ class Rows:
             write_lacking(StoredRecord(self.doc, self.key, id), self._model.shape, plain)
 
     def add(self, plain: Value) -> str:
-        """Store a record under a new id, and return the id."""
         id = self.new_id()
         self.put(id, plain)
         return id

@@ -1,6 +1,6 @@
-"""Chooses the shared type of each field of a model, which decides how concurrent edits of that field merge.
+"""Chooses the CRDT type of each field of a model, which decides how concurrent edits of that field merge.
 
-Models and dicts become maps, lists and sets keep their type, and all else is a register. A *marker* in the annotation
+Models and dicts become maps, lists and sets keep their type, and all else is a register. A marker in the annotation
 chooses a counter or a text instead, as in ``Annotated[int, Counter]``. A ``Form`` is a parsed annotation.
 """
 

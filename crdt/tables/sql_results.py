@@ -1,4 +1,4 @@
-"""The result of a statement, and its rows as dicts or as instances of the caller's class."""
+"""Converts the rows of an SQL result to dicts, or to instances of the caller's class."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _NESTED = ("list", "tuple", "dict", "structure", "model")
 
 
 class SqlResult(NamedTuple):
-    """``left_out`` has each table that the statement reads, with the number of its records that do not fit."""
+    """The result of a statement. ``left_out`` counts the invalid records of each table that it reads."""
 
     columns: tuple[str, ...]
     rows: list[tuple[Cell, ...]]

@@ -1,4 +1,4 @@
-"""Checks and runs a caller's SQL on a snapshot of the mirror.
+"""Validates and runs a caller's read-only SQL on a snapshot of the mirror, the SQLite copy of a document's tables.
 
 SQLite's authorizer does not see every read: it misses the columns of ``USING``, for example. So a statement is first
 compiled in an empty database that has only the views which the caller may read. It runs only if it compiles there too,
@@ -149,7 +149,7 @@ def _prepare(snapshot: Snapshot, views: dict[str, str]) -> None:
 
 
 def _open_table_functions(connection: Connection) -> set[str]:
-    """Use them once, since that counts as a write. Returns the names by which a compiled statement refers to them."""
+    """Use each table-valued function once, since that counts as a write. Returns their names in compiled SQL."""
     names = set()
     for function in _TABLE_FUNCTIONS:
         with suppress(sqlite3.OperationalError):  # this SQLite was built without JSON

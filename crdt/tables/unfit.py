@@ -1,4 +1,4 @@
-"""Reports where a model and its data do not fit: records that queries leave out, and list items that need an id."""
+"""Logs warnings about a table's data: invalid records that queries skip, and list items that need an id."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Hashable
 from crdt.core.errors import InvalidValue
 from crdt.tables import host
 
-# The most warnings for one table. A *cause* is an error message and its field. The message of a validator may contain
+# The most warnings for one table. A cause is an error message and its field. The message of a validator may contain
 # the value, so without a limit each record could log a warning.
 CAUSES_MAX = 10
 

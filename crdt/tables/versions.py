@@ -1,4 +1,4 @@
-"""Prepares the two versions of a record whose difference a save or a revert writes."""
+"""Computes the old and new version of a record for ``Table.save`` and ``Table.revert``, which write the difference."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Typed values: what tables, messages, calls, tasks, keys and private records carry.
+"""Serialisation and validation of typed values, for tables, messages, calls, tasks, keys and private records.
 
 - ``plain`` and ``packing`` convert objects to plain values and to bytes.
 - ``converter`` converts them back to an annotated type, and ``round_trip`` checks what that would lose.

@@ -51,7 +51,7 @@ class Constraints:
             raise ValueError("; ".join(error["msg"] for error in wrong.errors()[:3])) from None
 
     def keywords(self) -> dict[str, Any]:
-        """What they add to a JSON schema. Lengths of bytes are left out, since JSON has them in base64."""
+        """Return their JSON Schema keywords. Lengths of bytes are left out, since JSON has them in base64."""
         with suppress(import_module("pydantic").PydanticUserError):
             schema = self._adapter.json_schema()
             options = [option for option in (*schema.get("anyOf", ()), schema) if option.get("format") != "binary"]

@@ -1,4 +1,4 @@
-"""Types that are stored through a pair of functions: those of ``register_type``, numpy's, and subclasses of times."""
+"""Custom types, stored through an encode and a decode function: registered types, numpy's, and datetime subclasses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ARRAY_KINDS = "biufcmMSU"  # kinds of dtypes whose bytes are the whole value: no
 
 @dataclass(frozen=True, slots=True)
 class CustomType:
-    """``encode`` returns a value of the type ``stored``, and ``decode`` takes one. ``schema`` replaces that type's.
+    """A codec: ``encode`` returns the type ``stored``, and ``decode`` takes it. ``schema`` overrides its schema.
 
     ``keeps_others``: a value of another type is read as it is, since 0.5 stored anything under this annotation.
     """

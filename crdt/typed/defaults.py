@@ -1,4 +1,4 @@
-"""Finds the fields that a ``default_factory`` has made, and puts them into the plain value that lacked them.
+"""Finds the field values that a ``default_factory`` has generated, and adds them to the value that is stored.
 
 A factory such as ``uuid4`` gives another result in each conversion. Once that is stored, all readers get the same.
 """
@@ -17,7 +17,7 @@ Keys = tuple[Any, ...]  # the keys and indexes that lead to a part of a plain va
 
 
 class Made(NamedTuple):
-    """A value that its plain form does not determine. ``field`` is the same for each object of one class."""
+    """A value that a default factory has generated. ``field`` is the same for each object of one class."""
 
     field: tuple[type, str]
     value: Any

@@ -1,4 +1,4 @@
-"""Parses an annotation into a graph of forms, which conversions and schemas follow."""
+"""Parses a type annotation into a graph of ``Form`` nodes, from which converters and JSON schemas are built."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Form:
     kind: Literal[
         "any", "unknown", "leaf", "choice", "text", "model", "custom", "list", "tuple", "dict", "union", "structure"
     ]
-    custom: CustomType  # of the kind "custom", whose only part is the form of what is stored
+    custom: CustomType  # set for the kind "custom", whose only part is the form of what is stored
 
     def __init__(self, annotation: Any) -> None:
         self.annotation = annotation

@@ -1,6 +1,6 @@
-"""Reads a value whose annotation is only a hint. In tasks of format 2, all results and answers are read so.
+"""Best-effort conversion to an annotated type. Tasks of format 2 read all their results and answers this way.
 
-Programs and records depend on which values get a type here, so the rule must not learn more types.
+Programs and stored records depend on which values are converted here, so do not add support for more types.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The stored form of a typed value: the MessagePack of ``plain(value)``, without extension types.
+"""Serialises typed values for storage, as the MessagePack of ``plain(value)`` without extension types.
 
 It does not name classes: the reader's annotation decides what comes back.
 """

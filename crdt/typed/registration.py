@@ -1,4 +1,4 @@
-"""``register_type``: adds a class to those that can be typed values."""
+"""``register_type``: makes a custom class serialisable in messages, calls, tasks and stores."""
 
 from __future__ import annotations
 

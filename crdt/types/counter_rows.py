@@ -1,7 +1,7 @@
 """The state that the counter and the bounded counter share: one row of running totals for each actor.
 
 A removal cannot simply delete a row, because a concurrent increment must survive it, and the row has only the sum. So
-it records the totals that it saw as the row's *baseline*. Only what was added beyond the baseline counts.
+it records the totals that it saw as the row's baseline. Only what was added beyond the baseline counts.
 
 A row is *spent* when its baseline includes its last operation. An actor that finds its row spent begins a new one. So
 once all replicas have seen the removal, no operation will continue the old row, and garbage collection discards it.

@@ -1,4 +1,4 @@
-"""Lets tables and defaults find elements of a list or text by their names, which are stable, and remove them."""
+"""Finds and removes elements of a list or text by their stable ids (``Name``), for tables and defaults."""
 
 from __future__ import annotations
 

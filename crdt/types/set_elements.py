@@ -1,4 +1,4 @@
-"""Removes from, joins and encodes a dict from elements to their dots.
+"""Removal, join and encoding for the state of a set: a dict from each element to its dots (operation ids).
 
 Both kinds of sets keep their additions in such a dict. The remove-wins set has a second one for its tombstones.
 """

@@ -66,7 +66,6 @@ class TextStore(SequenceStore):
     erase = SequenceStore.hide  # a text has no moves to follow
 
     def content(self) -> str:
-        """Return the visible text."""
         return "".join([span.content for span in self.spans if span.live])
 
     def part(self, index: int, count: int) -> str:

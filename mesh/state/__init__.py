@@ -8,13 +8,13 @@ The package uses these terms:
     stream    one generation of a space, as it is named on the wire; dropping a space starts the next generation
     title     the name of a space without its generation, as the program knows it
     log       the hash chain of signed frames that one writer has added to a stream
-    origin    the id of a log; as text, it is the writer's *actor* name in the document
+    origin    the id of a log; as text, it is the writer's actor name in the document
     slot      a stream and an origin
     stub      the signed header of a frame, without its body
     base      the snapshot that has replaced the compacted frames
-    floor     the position up to which a log is compacted; its *head* is the position up to which it is applied
+    floor     the position up to which a log is compacted; its head is the position up to which it is applied
     cut       one position in each log, as in a consistent cut
-    trunk     a document without its large maps, which are stored in *blocks* and read on demand
+    block     a compressed range of a large map's entries, which is read from disk on demand
     packed    of a change: one operation creates many records, which release 0.5 cannot read
     spool     a buffer that moves to a file when it grows large
     visitor   a node without a disk; one that also has ``alone=False`` is a *guest*

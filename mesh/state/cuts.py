@@ -1,4 +1,4 @@
-"""Computes the cut of a statement that ends a right: how far the logs that were written under it still count.
+"""Computes the cut for revoking a write permission: the position in each affected log up to which writes stay valid.
 
 A cut that is too low undoes confirmed writes, and one that is too high lets the writer continue. So the node asks the
 other members for their positions first (``mesh/control/log_positions.py``). The methods receive the answers, by member,
@@ -23,7 +23,7 @@ from mesh.trust.notice import Notice
 
 
 class Cuts:
-    """For a mesh with invitations. ``seal`` signs this node's own waiting writes, so that they are before the cut."""
+    """Computes cuts in a mesh with invitations. ``seal`` signs pending local writes, so that a cut includes them."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class Cuts:
     ) -> tuple[str, list[NodeId]] | None:
         """Return a partial space whose cut might undo confirmed writes of ``keys``, and its silent holders.
 
-        A member is *silent* if it has not answered, or if it reports more than the cut will have. Each partial space
+        A member is silent if it has not answered, or if it reports more than the cut will have. Each partial space
         has a wanted number of keepers. ``confirm`` skips offline holders only while that many keepers are online, so a
         confirmed write is on at least that many nodes. It can be missing from all answers only if the silent holders
         and the authors together reach that number, or if no complete copy was reported.

@@ -1,4 +1,4 @@
-"""Keeps paged tables readable where their node does not run: after its stop, and in a forked child.
+"""Keeps large, disk-backed tables readable after their node has stopped, and in a forked child process.
 
 The program may read its tables there, and sees them as they were. Their blocks come from three places:
 
@@ -50,7 +50,7 @@ STOPPED = (
     "Read them before the stop, or through a node that runs"
 )
 
-_RUNNING: weakref.WeakSet[Detachment] = weakref.WeakSet()  # of the nodes with a data directory
+_RUNNING: weakref.WeakSet[Detachment] = weakref.WeakSet()  # one for each node with a data directory
 _STOPPED: weakref.WeakValueDictionary[tuple[int, int], _StoppedDirectory] = weakref.WeakValueDictionary()
 
 
@@ -167,7 +167,7 @@ class _DetachedSpace:
         self._cause = cause
         self._saved: dict[bytes, bytes] = {}  # the blocks that the next node has deleted
         self._saved_bytes = 0
-        self._copy: Mapping[bytes, bytes] | None = None  # of all blocks
+        self._copy: Mapping[bytes, bytes] | None = None  # a copy of all blocks, by digest
 
     def read(self, digest: bytes) -> bytes:
         """Return a block. Raises ``StorageFault``."""
@@ -232,7 +232,7 @@ class _StoppedDirectory:
 
     @classmethod
     def of(cls, directory: Path | None) -> _StoppedDirectory | None:
-        """Return the one for ``directory``, or ``None`` if no connection to it can stay open."""
+        """Return the shared instance for ``directory``, or ``None`` if no connection to it can stay open."""
         if directory is None or not files.CAN_REMOVE_OPEN:
             return None
         from mesh.state.disk.read_only import ReadOnlyDatabase, identity_of

@@ -1,4 +1,4 @@
-"""Logs when writing to disk fails, and announces the status "full", so that the members choose other keepers."""
+"""Logs failed disk writes, and gossips the status "full", so that other members place their data elsewhere."""
 
 from __future__ import annotations
 
@@ -27,7 +27,6 @@ class DiskStatus:
         self._is_announced = False
 
     def on_fault(self) -> None:
-        """Note that a commit has failed."""
         if self._timer is not None:
             self._has_recurred = True
         else:

@@ -52,7 +52,7 @@ def _check_name(name: str) -> None:
 
 
 class OpenSpaces:
-    """Has one ``Space`` for each open name, and is its ``Replication``.
+    """Keeps one ``Space`` for each open name, and implements the ``Replication`` interface for it.
 
     ``open_replica`` finds or creates the replica of a stream, and returns None if there are too many.
     """

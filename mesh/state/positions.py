@@ -1,4 +1,4 @@
-"""Lets a node check that it has caught up with another one: one reports how far it has some logs, the other compares.
+"""Reports and compares log positions, so that a node can check whether it has caught up with another one.
 
 A node does so after a restore from a backup, in ``space.ready(disks=...)``, and to show the lag of members.
 """
@@ -18,7 +18,7 @@ from mesh.transport.identity import NodeId, Origin
 
 
 class LogPositions:
-    """Each report is followed by its check: ``of_node`` by ``covers``, and so on."""
+    """Pairs of methods: one reports positions (``of_node``), and the next checks them on another node (``covers``)."""
 
     def __init__(
         self, replicas: Mapping[str, Replica], logs: HeldLogs, holders: Holders, generations: Generations

@@ -48,7 +48,7 @@ T = TypeVar("T")
 
 
 class Replication(Protocol):
-    """What a space asks of its node."""
+    """The operations that a ``Space`` delegates to its node."""
 
     async def confirm(self, replica: Replica, level: str, timeout_s: float | None, disks: int) -> None: ...
     async def ready(self, space: Space, timeout_s: float | None, disks: int) -> None: ...

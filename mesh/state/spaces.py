@@ -86,7 +86,7 @@ class Spaces:
 
         # Which members count, and which of them hold a space.
         self._linked: dict[NodeId, None] = {}  # the peers, as an ordered set
-        self._member_count = 1  # of those that count, including this node
+        self._member_count = 1  # the members that count, including this node
         self._decisions = Decisions(
             services.identity.id,
             self._decisions_replica,

@@ -1,4 +1,4 @@
-"""``space.live()``: the rows of a statement, now and whenever they differ."""
+"""``space.live()``: a live SQL query, which yields its rows now and whenever they change."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class LiveQuery(Reader[T], Generic[T]):
         self._is_due = False
 
     def _next(self) -> Any:
-        """Return something if it is time for a run."""
+        """Return an item if the query is due to run again."""
         return True if self._is_due and not self._is_ended else None
 
     async def __anext__(self) -> T:

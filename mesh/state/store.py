@@ -1,4 +1,4 @@
-"""``node.store()``: records that only this node keeps."""
+"""``node.store()``: a local key-value store, which is not replicated."""
 
 from __future__ import annotations
 

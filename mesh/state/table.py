@@ -1,4 +1,4 @@
-"""The table of a space, and the changes of its records."""
+"""``space.table()``: a replicated table of typed records, and the watches that report its changes."""
 
 from __future__ import annotations
 

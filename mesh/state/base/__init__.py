@@ -1,1 +1,1 @@
-"""What all parts of a space share: services, the keys of stored records, and frames that came too early."""
+"""Shared parts of the state package: services, storage keys, write permissions, and the reorder buffer."""

@@ -1,4 +1,4 @@
-"""Stores received frames until the ones before them arrive."""
+"""The reorder buffer: holds frames (signed batches of changes) that arrived before those that they depend on."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from mesh.transport.identity import NodeId, Origin
 
 
 class Allowance:
-    """The bytes that are left for early frames. All spaces share it, since a member can invent any number of spaces."""
+    """The free bytes of the reorder buffer. All spaces share them, since a member can invent any number of spaces."""
 
     __slots__ = ("left",)
 
@@ -18,7 +18,7 @@ class Allowance:
 class EarlyFrames:
     """Frames that cannot be applied yet. Beyond the allowance a frame is dropped, and anti-entropy fetches it later.
 
-    Most frames wait for an earlier frame of their log. The frame that follows the head of a log can be *blocked*
+    Most frames wait for an earlier frame of their log. The frame that follows the head of a log can be blocked
     instead, which means that it waits for an operation of another actor.
     """
 

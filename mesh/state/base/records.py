@@ -1,4 +1,4 @@
-"""The tables in which spaces and stores keep their data: the name of each, its key, and its value.
+"""The storage schema of spaces and stores: the name, key and value of each database table.
 
     own     stream                     log id of this node's current log (8 bytes), written with its first frame
                                        and followed by the id of the last restore, if any (``restore_mark.py``)
@@ -23,7 +23,7 @@
     former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
     older   b"members"                 a protocol version (2 bytes), and the members with an earlier one (``older.py``)
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
-    losses  table, key                 what damage has taken there (``lost_data.py``)
+    losses  table, key                 what was lost to corruption there (``lost_data.py``)
     meta    b"probe"                   written to test whether commits succeed again
 
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.

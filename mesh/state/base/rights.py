@@ -1,4 +1,4 @@
-"""Decides which writes count in a mesh with invitations.
+"""Write authorisation in a mesh with invitations: decides up to which position each writer's log is valid.
 
 The answer depends only on the signed statements, and not on a clock, so all members with the same statements agree.
 
@@ -9,10 +9,10 @@ The answer depends only on the signed statements, and not on a clock, so all mem
 3. A right that is granted again has a later date and new logs, so it revives no write.
 4. In a private namespace, a grant for spaces counts only together with a grant for the namespace. Such a log names
    both, and ends with either.
-5. When a namespace becomes private, its logs end at that statement's cut, unless their writer was *inside*, which
+5. When a namespace becomes private, its logs end at that statement's cut, unless their writer was inside, which
    means that it had a grant for the namespace. The cut marks those grants, and the log ends with them.
 
-A cutoff is a set of log positions, signed by an administrator (``mesh/trust/cutoff.py``). A member's *own entries* are
+A cutoff is a set of log positions, signed by an administrator (``mesh/trust/cutoff.py``). A member's own entries are
 the keys that describe it in the mesh's internal spaces, such as its groups. Even a reader may write those.
 """
 

@@ -32,12 +32,12 @@ DROP_REPORT_EVERY_NS = 60 * SECOND
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Network:
-    """What spaces need to know of the mesh, and how partial spaces reach their holders without the overlay."""
+    """The network as spaces see it: membership, the progress of fetches, and direct sends that bypass gossip."""
 
     table: MemberTable
     post: Callable[[NodeId, LinkMessage], None]  # to any member; it may be lost
     push: Callable[[NodeId, bytes], bool]  # sends a new frame, and returns False if it may not arrive
-    send_snapshot: Callable[[NodeId, str, Whole], None]  # of a stream, without a request; it may be lost
+    send_snapshot: Callable[[NodeId, str, Whole], None]  # sends it unrequested; it may be lost
     arriving: Callable[[], list[NodeId]]  # the members whose frames or snapshot are received and not applied yet
     withhold: Callable[[str], None]  # removes this stream from the overlay
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
@@ -50,7 +50,7 @@ class Network:
 
 @dataclass(slots=True, kw_only=True)
 class Services:
-    """Passed to every part of this package."""
+    """The node's environment, configuration, storage and callbacks, which every part of this package receives."""
 
     env: Env
     identity: Identity

@@ -1,4 +1,4 @@
-"""The ids of the logs of visitors. A visitor is a node without a disk: it has a new key in each run.
+"""Makes and recognises the log ids of visitors: nodes without a disk, which have a new key at each start.
 
 Since the key is new, a counter is enough to make its log ids unique, and it compresses better than random bytes. The
 prefix shows any member that the writer has no disk, also when the member table has long forgotten it.

@@ -1,4 +1,4 @@
-"""Makes a fork wait until no other thread is using a node's database.
+"""Makes ``os.fork()`` wait until no other thread is using a node's database.
 
 A child inherits SQLite's mutexes, and its table of file locks. What a thread of the parent held at that moment stays
 held for ever, and the child's own connection would wait for it.
@@ -22,7 +22,7 @@ class ForkGate:
 
     def reset(self) -> None:
         self._changed = threading.Condition(threading.Lock())
-        self._depths: Counter[int] = Counter()  # of the threads that are inside
+        self._depths: Counter[int] = Counter()  # the nesting depth of each thread that is inside
         self._forking: set[int] = set()
 
     def __enter__(self) -> None:

@@ -1,7 +1,7 @@
-"""The files that a node derives from the tables of a space. They can be deleted at any time while it is stopped.
+"""The index files of a space's tables. They are derived data, and can be deleted while the node is stopped.
 
-indexes/SPACE/mirror.db    the mirror, once a table is large. SPACE is a hash, since users and clients choose names
-indexes/SPACE/models       the outline of the model that the node was last given for each table
+indexes/SPACE/mirror.db an SQLite copy, once a table is large. SPACE is a hash, since names are user input
+indexes/SPACE/models the schema of the model that the node was last given for each table
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class IndexFiles:
         return b""
 
     def write_models(self, raw: bytes) -> None:
-        """Raises ``OSError``."""
+        """Store the encoded schemas of the tables. Raises ``OSError``."""
         self._make_folder()
         self._models.unlink(missing_ok=True)
         with create_private(self._models) as file:

@@ -22,7 +22,7 @@ from mesh.state.disk.volume import VolumeFull
 from mesh.transport.backoff import Backoff
 from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Put, Storage, StorageFault, Thread, Timer
 
-# Records are *deferred* if no caller waits for them, such as the frames of peers.
+# Records are deferred if no caller waits for them, such as the frames of peers.
 GROUP_COMMIT_DELAY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second, five share a commit
 GROUP_COMMIT_DELAY_LARGE_NS = 500 * MILLISECOND  # in a large mesh writes are frequent, and have many copies
 GROUP_COMMIT_BYTES_MAX = 64 << 10  # this much of deferred records is committed without further delay

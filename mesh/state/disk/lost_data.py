@@ -1,6 +1,6 @@
-"""The stored state "lost data": a record in the table ``losses`` for each place on this disk that damage has hit.
+"""The persistent list of data lost to disk corruption: the table ``losses`` has a record for each damaged place.
 
-A *place* is the table and the key of a damaged record. Three kinds of places name no single record:
+A place is the table and the key of a damaged record. Three kinds of places name no single record:
 
     table, b""               an unknown part of that table, after a salvage (``broken_files.py``)
     "", b""                  an unknown part of the whole file
@@ -27,7 +27,7 @@ WHOLE_FILE: Place = ("", b"")
 
 
 class Loss(Struct, frozen=True, array_like=True):
-    """What is known of one place."""
+    """The state of one damaged place: whether its data is still missing, and what is needed to repair it."""
 
     is_open: bool = True  # data is missing. False if the damage is harmless, repaired or accepted
     is_unseen: bool = False  # a salvage has caused it, and no node has started since
@@ -41,7 +41,7 @@ Losses: TypeAlias = dict[Place, Loss]
 
 
 def read_losses(disk: Records) -> Losses:
-    """Raises ``StorageFault``."""
+    """Return the stored list of losses. Raises ``StorageFault``."""
     return dict(decode(key, value) for key, value in disk.scan(LOSSES, b""))
 
 

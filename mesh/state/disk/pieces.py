@@ -75,7 +75,7 @@ def strays(disk: Records, table: str, key: bytes, current: list[KeyRange]) -> li
 
 
 class Whole:
-    """Gives a sender the pieces of a value one by one.
+    """A stored value that a sender reads piece by piece.
 
     Without ``read``, ``head`` is the value itself. With ``read``, the last 4 bytes of ``head`` are the number of
     pieces, and ``read(number)`` returns one of them.

@@ -1,7 +1,7 @@
 """Reads the database where its node's connections cannot be used: after the stop, and in a forked child.
 
 An ordinary connection that stays open would keep SQLite from merging its log into the file at a stop. One that stays in
-a transaction would let the log of the next node grow without bound. So the connection that stays open is *immutable*:
+a transaction would let the log of the next node grow without bound. So the connection that stays open is immutable:
 it takes no locks, and ignores the log. It may therefore miss a record, or see half of a change. Each record has a
 checksum, and is then looked up again through a short-lived ordinary connection.
 """

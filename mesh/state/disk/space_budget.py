@@ -7,7 +7,7 @@ In SQLite a delete needs space too, for the write-ahead log. So a node stops wri
     above half of the headroom  small commits, such as the change that deletes a key or drops a space
     less                        commits that delete about as much as they write, and the first small ones after a start
 
-The *headroom* is the space that large writes must leave free. The *reserve* is a file that occupies space, and is
+The headroom is the space that large writes must leave free. The reserve is a file that occupies space, and is
 emptied for the duration of a commit that needs it (``volume.py``). The last kind of commit may use the reserve.
 
 All of this runs on the disk's thread, except for ``measure``.
@@ -175,7 +175,6 @@ def _needed(size: int) -> int:
 
 
 def pragma(connection: sqlite3.Connection, name: str) -> int:
-    """Return the value of a numeric pragma."""
     return int(connection.execute(f"PRAGMA {name}").fetchone()[0])
 
 

@@ -131,7 +131,7 @@ class SqliteStorage:
         self._opened = contextlib.ExitStack()  # what ``close`` closes, in reverse order
         self._is_closed = False
         self._suspect = self._path.with_name(SUSPECT)
-        self._rowids: dict[bytes, int] | None = None  # of all blocks, once their index is known to be broken
+        self._rowids: dict[bytes, int] | None = None  # by block key, once SQLite's index is known to be broken
         self._getting = threading.Lock()  # ``get`` may be called on any thread
         self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()

@@ -1,4 +1,4 @@
-"""Deletes records that are no longer needed, a few at a time, so that other commits do not wait."""
+"""Deletes obsolete database records in the background, a few at a time, so that other commits do not wait."""
 
 from __future__ import annotations
 

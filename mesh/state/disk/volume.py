@@ -1,4 +1,4 @@
-"""The volume of a data directory: its faults, its free space, and the reserve that a node holds on it."""
+"""The file system of a data directory: its errors, its free space, and a reserve file for when it is full."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules by which a commit fits on a volume that is almost full, for those who plan one."""
+"""Estimates whether a commit will fit on an almost full volume, so that compaction can plan its commits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides whether a stream is for all members, and otherwise which of them may receive it."""
+"""Decides which members may receive a space: all of them, or only those that hold a partial or private space."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from mesh.transport.identity import NodeId
 
 
 class Audience:
-    """A *limited* stream is never named or sent to the overlay. There are two kinds:
+    """Tracks the limited streams, which are never announced or sent by gossip. There are two kinds:
 
     - ``partial`` streams, which any member may hold. The directory lists those that do.
     - Spaces in a private namespace. Their holders are ``fixed``: they are the set that ``members`` returns for the

@@ -1,4 +1,4 @@
-"""The directory of audiences: which members hold a partial space, and which subscribe to a topic.
+"""The replicated directory of which members hold each partial space, and which subscribe to each topic.
 
 It is an ordinary space, so every member has it. Each key is a register, and consists of the id of the member that
 writes it, one of the verbs below, and a subject.

@@ -3,7 +3,7 @@
 Unlike ``mesh.protocol.antientropy`` it needs no link, so any message may be lost. Each ``Compare`` has a number, and is
 repeated until it is answered. An answer also reports what is on the partner's disk, for ``ready`` and hand-overs.
 
-A *partner* is another holder with which this node exchanges changes. It answers a ``Compare`` with one or more
+A partner is another holder with which this node exchanges changes. It answers a ``Compare`` with one or more
 ``Holds`` messages. Missing frames are then requested with ``Want``.
 """
 

@@ -1,7 +1,7 @@
-"""All partial spaces of one node: passes events and messages to them, and lets callers wait for them.
+"""Manages a node's partially replicated spaces: routes events and messages to them, and lets callers wait for them.
 
-A *holder* is a member with a copy of a space, and a *keeper* is a holder that was chosen to store it. An *invitation*
-is a ``Compare`` message that asks its receiver to become a keeper. In a *hand-over*, a holder waits until the keepers
+A *holder* is a member with a copy of a space, and a *keeper* is a holder that was chosen to store it. An invitation
+is a ``Compare`` message that asks its receiver to become a keeper. In a hand-over, a holder waits until the keepers
 have all its data, before it deletes its copy or stops.
 """
 
@@ -45,7 +45,7 @@ LINKS_MAX = 64  # at most this many idle links to other holders stay open; furth
 
 
 class LocalReplicas(Protocol):
-    """What partial spaces need of ``Spaces``."""
+    """The part of ``Spaces`` that partial replication uses."""
 
     fetches: Fetches
     repairs: Repairs
@@ -381,7 +381,7 @@ class Holders:
         return error
 
     def awaits_repair(self, replica: Replica) -> bool:
-        """Whether ``ready`` would wait for records that damage has taken."""
+        """Whether ``ready`` would wait for records that were lost to disk corruption."""
         repairs = self._copies.repairs
         return bool(repairs.suppliers(replica)) or repairs.awaits_answer(replica)
 

@@ -1,7 +1,8 @@
-"""This node's part in one partial space: it fetches it, keeps or uses it, and hands it over.
+"""The life cycle of this node's copy of a partially replicated space: fetch, replication and hand-over.
 
-A keeper exchanges changes with all holders, any other holder with the keepers. Each holder invites the keepers that are
-missing, so one copy is enough for repair.
+A holder is a member with a copy, and a keeper is a holder that was chosen to store the space. Keepers exchange changes
+with all holders, and other holders only with the keepers. Each holder invites the keepers that are missing, so one copy
+is enough for repair.
 
 A holder that is no keeper and does not use the space deletes its copy. It notes its log heads, and then waits until
 enough keepers have answered that they have these on disk, and that they consider themselves keepers. This is the
@@ -150,7 +151,6 @@ class Holding:
 
     @property
     def has_disk(self) -> bool:
-        """Whether this node has a disk."""
         member = self._network.table.get(self._me)
         return member is not None and member.record.durable
 
@@ -432,7 +432,7 @@ class Holding:
 
     def on_compare(self, peer: NodeId, compare: Compare) -> None:
         base = self.replica.state.base
-        may_need_peer = bool(base.holes) and peer not in base.lacking_alike  # its copy may have what damage took here
+        may_need_peer = bool(base.holes) and peer not in base.lacking_alike  # its copy may have the data that is corrupt here
         is_keeper = self.is_keeper and not self.is_leaving and not may_need_peer
         self.exchange.answer(peer, compare, is_keeper=is_keeper, is_complete=self._is_complete)
         if self.exchange.is_busy:

@@ -1,4 +1,4 @@
-"""Finds the members that can keep a partial space. ``mesh.base.placement`` chooses among them.
+"""Replica placement: finds the members that can store a partial space. ``mesh.base.placement`` chooses among them.
 
 The present keepers are preferred to a member that has just joined, so that frequent joins do not move large spaces.
 """

@@ -1,4 +1,4 @@
-"""Checks the rights behind frames, proofs and snapshots, before they can create, drop or change a space."""
+"""Checks write permissions for received frames, fork proofs and snapshots, before they can affect a space."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests blocks from a member of 0.5, which knows no ``BlockRequest``.
+"""Requests snapshot blocks from a member that runs release 0.5, which does not support ``BlockRequest``.
 
 Such a member accepts requests only for 30 s after it has sent a snapshot. So one bitmap names all missing blocks. They
 come concatenated in one transfer, and are stored on arrival like any others.

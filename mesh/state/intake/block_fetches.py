@@ -1,4 +1,4 @@
-"""Fetches blocks from a peer by digest, a few at a time, and stores each on arrival.
+"""Downloads the blocks of a snapshot from a peer by digest, a few at a time, and stores each on arrival.
 
 Any failure simply ends a fetch. Anti-entropy then asks for a snapshot again, perhaps another member, and the next fetch
 requests only what is not on this disk. So one path serves after a lost link, a compaction at the source and a restart.
@@ -36,7 +36,7 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, Put, StorageFault, Thread, Timer
 from mesh.transport.identity import NodeId
 
-FETCHES_MAX = 64  # at a time; anti-entropy asks again for further spaces
+FETCHES_MAX = 64  # concurrent fetches; anti-entropy asks again for further spaces
 REQUESTS_AHEAD = 2  # per fetch, so that the link is busy while the next request is under way
 # The size of a request follows the link, so that little waits in its buffers, and little is lost with it.
 REQUEST_NS = 3 * SECOND // 2  # the time that an answer should take; guess: well above the round trip of a mobile link
@@ -53,8 +53,8 @@ class _Request:
     """A request whose answer is incomplete."""
 
     number: int
-    digests: deque[bytes]  # of the blocks that are still to come, in order
-    size: int  # of the whole answer
+    digests: deque[bytes]  # the blocks that are still to come, in order
+    size: int  # bytes in the whole response
     sent_ns: int
     received: int = 0
     unsplit: bytearray = field(default_factory=bytearray)  # the beginning of the next block
@@ -68,7 +68,7 @@ class Fetch:
     peer: NodeId
     bitmap: BitmapRequest | None  # if the peer runs 0.5
 
-    sizes: Mapping[bytes, int] = field(default_factory=dict)  # of the blocks that ``Fetches.get`` is collecting
+    sizes: Mapping[bytes, int] = field(default_factory=dict)  # the blocks that ``Fetches.get`` is collecting
     on_complete: Callable[[], None] | None = None
     unrequested: deque[bytes] = field(default_factory=deque)
     requests: deque[_Request] = field(default_factory=deque)
@@ -98,7 +98,7 @@ class _Interrupted(NamedTuple):
     replica: Replica
     since_ns: int
     timer: Timer  # releases the blocks
-    progress: dict[str, Any]  # of the last attempt
+    progress: dict[str, Any]  # how far the last attempt got
 
 
 class Fetches:
@@ -211,7 +211,7 @@ class Fetches:
         if replica.state.base.blocks.kept and not replica.writer.is_closed:
             now = self._env.mono()
             if (earlier := self._interrupted.get(replica.name)) is not None:
-                earlier.timer.cancel()  # of a copy that was deleted since
+                earlier.timer.cancel()  # it belongs to a copy that was deleted since
             timer = self._env.call_at(now + KEPT_NS, partial(self._give_up, replica))
             self._interrupted[replica.name] = _Interrupted(replica, now, timer, progress)
 

@@ -1,4 +1,4 @@
-"""Passes what peers send about spaces to the right replica: frames, reports and proofs."""
+"""Routes replication messages from peers to the right replica: frames of changes, log heads and fork proofs."""
 
 from __future__ import annotations
 
@@ -176,7 +176,6 @@ class Reception:
         return replica is not None and log is not None and forks.is_proven(replica.state, log, proof.seq)
 
     def on_proof(self, peer: NodeId, proof: Proof) -> None:
-        """Handle a verified proof of a fork."""
         if not proof.has_one_predecessor:  # all nodes must truncate the log at the same position
             self._services.on_fault(peer, "fork evidence must be two signed frames with the same predecessor")
             return

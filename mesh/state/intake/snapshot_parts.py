@@ -1,4 +1,4 @@
-"""Collects the snapshots that members of 0.5 send in parts. Such a transfer cannot be resumed."""
+"""Reassembles the snapshots that members running release 0.5 send in parts. Such a transfer cannot be resumed."""
 
 from __future__ import annotations
 

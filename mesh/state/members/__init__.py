@@ -1,1 +1,1 @@
-"""Which members store what on disk: confirmations, the quorum, and when logs can be compacted."""
+"""Tracks what other members have on disk, for write confirmations, quorums, log compaction and repair."""

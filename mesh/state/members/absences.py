@@ -1,4 +1,4 @@
-"""How long the writers of open logs have been absent, so that garbage collection does not wait for them for ever."""
+"""Tracks how long each writer has been offline, so that tombstone collection does not wait for it for ever."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CLOCK = b"clock"  # the key of the running time, beside the keys of nodes
 class Absences:
     """Gives each absent writer a lease of ``lease_s``, after which garbage collection stops waiting for it.
 
-    Leases are measured in *running time*: the time for which this node has run, added up over all its runs.
+    Leases are measured in running time: the time for which this node has run, added up over all its runs.
 
     ``Quorum`` cannot provide this. It forgets a member that has left, which may still write offline, and it never knew
     the writers that ended before this node joined.

@@ -39,7 +39,7 @@ HASHED_BYTES_S = 50_000  # average rate per space: about 1 % of a CPU, however o
 
 
 class _Compared(Struct):
-    """What is known of one version of a space."""
+    """The cached results of comparisons for one version of a space."""
 
     version: StateVersion
     fingerprint: Fingerprint | None = None

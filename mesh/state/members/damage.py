@@ -1,4 +1,4 @@
-"""Keeps the stored state "lost data" of a running node current, and starts the repairs that its damage needs."""
+"""Handles disk corruption on a running node: updates the stored list of lost data, and starts repairs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from mesh.transport.identity import NodeId
 
 
 class Damage:
-    """``losses`` is the list as of the last ``review``. Creating this reads the disk, and raises ``StorageFault``."""
+    """Tracks ``losses`` as of the last ``review``. The constructor reads the disk, and raises ``StorageFault``."""
 
     def __init__(self, services: Services, replicas: Mapping[str, Replica], quorum: Quorum) -> None:
         self._services = services

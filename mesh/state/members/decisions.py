@@ -1,4 +1,4 @@
-"""Decisions for the whole mesh: retired members and dropped spaces.
+"""Replicates administrative decisions to the whole mesh: which members are retired, and which spaces are dropped.
 
 Decisions are stored in an internal space. So they reach every member, even one that was offline, and both sides of a
 partition converge. Each decision has one key:

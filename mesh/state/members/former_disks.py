@@ -1,4 +1,4 @@
-"""Remembers the members with a disk that no longer count, so that a backup does not silently omit them."""
+"""Remembers members with a disk that have left the quorum, so that a backup does not silently omit their data."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class FormerDisks:
         self._names = {NodeId(key): name.decode(errors="replace") for key, name in storage.scan(records.FORMER, b"")}
 
     def names(self) -> dict[NodeId, str]:
-        """Return the names of those that are not retired."""
+        """Return the names of the former members that are not retired."""
         return {node: name for node, name in self._names.items() if not self._is_retired(node)}
 
     def name_of(self, node: NodeId) -> str | None:

@@ -1,4 +1,4 @@
-"""Which members make up a majority: all but those with ``keeper=False``, unless there are no others."""
+"""Counts majorities. Members with ``keeper=False`` do not vote, unless there are no other members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Remembers which members have an earlier version of the protocol, since the member table ends with the process."""
+"""Persists which members run an older protocol version, since the member table is lost at a restart."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class OlderMembers:
         return node in self._remembered if member is None else member.record.version < PROTOCOL_VERSION
 
     def load(self, known: Collection[NodeId]) -> None:
-        """``known``: all members that this node has stored. Raises ``StorageFault``."""
+        """Read the stored list. ``known`` has all members that this node has stored. Raises ``StorageFault``."""
         self._stored = self._services.storage.get(records.OLDER, KEY) or b""
         if self._stored.startswith(VERSION):
             starts = range(len(VERSION), len(self._stored), KEY_BYTES)

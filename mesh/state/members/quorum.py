@@ -1,6 +1,6 @@
-"""Decides which members count for ``confirm`` and for clean-up, and for how long after they go offline.
+"""Quorum membership: which members ``confirm``, compaction and garbage collection wait for, and for how long.
 
-A member counts until it leaves, is retired, or has been down for longer than its *lease*. The failure detector cannot
+A member counts until it leaves, is retired, or has been down for longer than its lease. The failure detector cannot
 decide this alone, because it does not distinguish a crash from a partition.
 
 The list is stored on disk. A node that restarts during a partition reaches no member, and must neither compact nor
@@ -31,7 +31,7 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
 Level: TypeAlias = Literal["one", "quorum", "all"]
-LEVELS = ("one", "quorum", "all")  # of confirmation: one other member, a majority including this node, all members
+LEVELS = ("one", "quorum", "all")  # for ``confirm``: one other member, a majority including this node, all members
 REMEMBERED_MAX = 4096  # members known only from disk or from reports; a dishonest member can invent any number
 STORE_EVERY_NS = 60 * SECOND  # how often the absences are stored
 REPORTED_MAX = 32  # absent members in one report that the receiver probably knows already
@@ -47,14 +47,14 @@ PARTED = "parted"
 
 
 class MemberStanding(Struct, frozen=True, gc=False):
-    """What decides whether a member counts."""
+    """The state of one member, from which ``Quorum`` decides whether it counts."""
 
     node: NodeId
     state: str
     durable: bool  # it has a disk
     since_ns: int  # when it entered this state, in monotonic time; that may be before this process started
     met: bool = False  # this node has seen it present
-    # It has a disk, and left while this node was off or cut off. It is remembered, since it may have the only copies.
+    # It has a disk, and left while this node was down or isolated. It is remembered, since it may have the only copies.
     has_left_unseen: bool = False
     votes: bool = True  # False with ``keeper=False``
 
@@ -364,7 +364,7 @@ class Quorum:
             return False
         joining = self._services.network.joining
         if self._services.has_disk:
-            # Only its first start knows no member, and a mere search of the LAN must not slow a first load.
+            # Only its first start knows no member, and multicast discovery alone must not slow a first load.
             return bool(self._members) or not joining.awaits("connection")
         # A script knows no member at any start, and may end before such a snapshot has left.
         return not joining.awaits("first member") and not joining.misses_mesh()
@@ -397,7 +397,7 @@ class Quorum:
     def may_deliver(self, node: NodeId) -> bool:
         """Whether to wait for data that ``node`` has announced.
 
-        While the mesh is unreached, the end of a lease does not count: this node may be the one that is cut off.
+        While the mesh is unreached, the end of a lease does not count: this node may be the one that is isolated.
         """
         if self.may_return(node):
             return True

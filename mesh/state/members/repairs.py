@@ -1,7 +1,7 @@
-"""Asks other members for what damage has taken from a space (``replica/salvage.py``), and answers such requests.
+"""Fetches records lost to disk corruption (``replica/repair/salvage.py``) from other members, and serves such requests.
 
-Anti-entropy cannot fetch that, since the heads of the logs do not show it. So a node with holes asks one member after
-the other for its base. A member that comes online is asked next, and the pause between two rounds grows.
+Anti-entropy cannot do that, since log heads do not show the loss. So a node with holes (lost key ranges) asks each
+member in turn for its snapshot. A member that comes online is asked next, and the pause between two rounds grows.
 
 ``space.ready()`` waits while a present member supplies records, or is yet to answer.
 
@@ -198,7 +198,7 @@ class Repairs:
         base = replica.state.base
         if ask.holes == salvage.digest_of(base.holes):
             if base.holes and peer not in base.lacking_alike:
-                self._ask(replica, peer)  # this tells it that no snapshot will come
+                self._ask(replica, peer)  # so the peer learns that no snapshot will come
             base.lacking_alike.add(peer)
         elif self._comparisons.writes(replica.state.node, replica):
             base.lacking_alike.discard(peer)

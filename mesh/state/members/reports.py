@@ -9,7 +9,7 @@ carries its sender's own report, so two members exchange one pair of messages pe
 
 While no compaction results, the pause doubles up to ``durable_slow_s``. No request is sent while the last report of an
 absent member allows no compaction, until the logs are too long to wait for that member. From then on, a member
-that is online but stores nothing new, as with a full disk, is *stalled*: for compaction it counts as absent.
+that is online but stores nothing new, as with a full disk, is stalled: for compaction it counts as absent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Clean-up of spaces: decides when logs are compacted and garbage is collected."""
+"""Schedules the background maintenance of spaces: log compaction, and garbage collection of tombstones."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ STOP_COMPACTIONS_NS = 3 * SECOND  # the longest time that a stop waits for compa
 
 
 class PartialSpaces(Protocol):
-    """What clean-up needs of partial spaces."""
+    """The part of ``Holders`` that maintenance uses."""
 
     def tend(self) -> None: ...
     def census(self, stream: str) -> tuple[bool, list[NodeId]] | None: ...

@@ -1,4 +1,4 @@
-"""Decides which writers garbage collection waits for, and closes the logs of visitors that have left.
+"""Decides which writers garbage collection waits for, and closes the logs of departed visitors (diskless nodes).
 
 A log cannot close itself. A visitor signs that it has left, and another member then closes its logs. The log of a
 visitor that is only down stays open, since it may still be writing on the other side of a partition.

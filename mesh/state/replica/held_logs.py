@@ -1,4 +1,4 @@
-"""Reads the logs of all spaces for peers: their frames, or a snapshot where these were compacted."""
+"""Serves the logs of all spaces to peers: returns their frames, or a snapshot if those were compacted."""
 
 from __future__ import annotations
 
@@ -47,7 +47,6 @@ class HeldLogs:
         return self._replicas.get(stream)
 
     def log_of(self, slot: Slot) -> Log | None:
-        """Return the log of one origin in one space, if this node has it."""
         replica = self._replicas.get(slot.stream)
         return None if replica is None else replica.logs.get(slot.origin)
 
@@ -74,7 +73,7 @@ class HeldLogs:
                     break
         except StorageFault:  # the frames so far are valid, and another member can send the rest
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
-        return None if after < log.floor.seq else frames  # reading may have started a bridge, which raises the floor
+        return None if after < log.floor.seq else frames  # reading may have forced a compaction, which raises the floor
 
     def floor_of(self, slot: Slot) -> int:
         """Return the sequence number up to which a log is compacted."""

@@ -1,4 +1,4 @@
-"""Keeps the indexes of a space's large tables current, a little in each turn of the loop, and its mirror on disk.
+"""Updates the query indexes of a space's large tables in the background, and saves them in an SQLite file (mirror).
 
 A small table needs neither: a query brings its index up to date in a few milliseconds.
 """
@@ -99,7 +99,7 @@ class Indexes:
             self.wake()
 
     def wake(self, pause_ns: int = 0) -> None:
-        """Schedule a turn of updates, unless one is scheduled."""
+        """Schedule a round of updates, unless one is scheduled."""
         env = self._services.env
         if self._timer is None and not self._is_closed and self._state.doc.stale.indexes and not env.elsewhere():
             self._timer = env.call_at(env.mono() + pause_ns, self._turn)
@@ -124,7 +124,7 @@ class Indexes:
             self._wanted.remove(indexes)
 
     async def _work_while(self, has_work: Callable[[], bool]) -> None:
-        """Let turns run. It also returns if they stop, as after a fault of the disk."""
+        """Wait while the background updates run. It also returns if they stop, as after a disk error."""
         if has_work():
             self.wake()
         await wait_until(lambda: (self._timer is None and not self._is_syncing) or not has_work(), self._turned)

@@ -85,7 +85,7 @@ class Replica:
     def __init__(self, services: Services, owner: ReplicaOwner, name: str, disk: Storage | None = None) -> None:
         self.services = services
         self.owner = owner
-        self.name = name  # of the stream
+        self.name = name  # the stream name, which includes the generation
         self.has_been_ready = False  # for the requests of clients
         self.watches = Readers[Watch](lambda: self.writer.check_home())  # they receive local and remote changes
         self.state = SpaceState(
@@ -221,7 +221,6 @@ class Replica:
         return rights.read_denial(me, self.title)
 
     def load_document(self, snapshot: Snapshot) -> Document:
-        """Build a document of this space from ``snapshot``."""
         doc = snapshot.document(self.state.own.actor, self.state.base.blocks.read, self._clock_ms, self._on_change)
         doc.hlc.ahead_ms_max = int(self.services.config.clock_ahead_max_s * 1000)
         doc.hlc.now = max(doc.hlc.now, WEAK_STAMP_MAX)  # also with an unset clock, a write beats a weak one
@@ -431,7 +430,6 @@ class Replica:
         self.owner.on_durable(self.name, grown)
 
     def emit(self, events: list[Changed]) -> None:
-        """Pass ``events`` to all watches."""
         if events:
             if self.doc.has_paged_maps:
                 self._read_late_from_live_document(events)

@@ -1,4 +1,4 @@
-"""Runs the SQL statements of one space, each in a thread, on a snapshot of the mirror.
+"""Runs the SQL statements of one space, each in a thread, on a snapshot of the SQLite copy of its tables.
 
 A snapshot is taken in the turn of the loop in which the last stale record of the statement's tables was read, and
 while no transaction is open. So it shows one state of the space, with all writes that were committed before the call.
@@ -41,7 +41,7 @@ STEP_NS = 100  # what a step of SQLite counts for in the simulator, whose clock 
 
 
 class Maintenance(Protocol):
-    """What statements need of ``Indexes``."""
+    """The part of ``Indexes`` that SQL statements use."""
 
     def open(self, index: Index) -> None: ...
     def wake(self) -> None: ...
@@ -129,7 +129,7 @@ class Statements:
     # -- one statement -------------------------------------------------------------------------------------------------
 
     async def run(self, request: Request, on_snapshot: Callable[[Sequence[str]], None] | None = None) -> SqlResult:
-        """Return its result. ``on_snapshot`` gets the keys of its tables, at the moment that the result shows."""
+        """Run a statement. ``on_snapshot`` gets the keys of its tables, at the moment that the result shows."""
         from crdt.tables.statement import Damaged
 
         try:

@@ -1,4 +1,4 @@
-"""The models through which SQL reads the tables of a space."""
+"""Remembers the record class or schema of each table in a space, from which SQL gets the table's columns."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _Stored = dict[str, tuple[bytes, tuple[str, ...]]]  # an outline and its indexed
 
 
 class TableModels:
-    """The program's ``own`` models, and the outline that the node was last given for each table.
+    """The program's ``own`` models, and the schema (outline) that the node was last given for each table.
 
     The outlines outlive a restart, so that a command can read a table before any program or client has opened it.
     """
@@ -87,7 +87,6 @@ class TableModels:
                 log.info("after a restart, SQL will know a table only once it is opened again: %s", failure)
 
     def close(self, *, saves: bool) -> None:
-        """Stop using the file."""
         if self._timer is not None:
             self._timer.cancel()
         if saves:

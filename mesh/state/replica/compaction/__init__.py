@@ -1,1 +1,1 @@
-"""Replaces the frames of the logs by a snapshot, the base, and deletes what that makes obsolete."""
+"""Log compaction: replaces old log frames by a snapshot, called the base, and deletes what that makes obsolete."""

@@ -1,7 +1,7 @@
 """Reads and replaces the base of a space: the signed snapshot on disk that contains all compacted frames.
 
 A new base is written beside the old one, so that a crash leaves one of them complete. A large base is written in
-pieces, so that other commits are not delayed. It takes effect with its last record, the *head*. The blocks of its large
+pieces, so that other commits are not delayed. It takes effect with its last record, the head. The blocks of its large
 maps are separate records, and unchanged ones are shared with the old base (``stored_blocks.py``).
 
 A full volume cannot hold both bases. There the head's commit carries all new records, with deltas in place of most

@@ -4,7 +4,7 @@ The live document is frozen where its logs end, which costs next to nothing. Onc
 a thread encodes the frozen entries into blocks (``compactor.py``), and the document forgets them. So a compaction costs
 what was written since the last one, and the document keeps in memory only that.
 
-The *trunk* is the document without its large maps. It is encoded whole for each compaction.
+The unpaged part, which is the document without its large maps, is encoded whole for each compaction.
 """
 
 from __future__ import annotations

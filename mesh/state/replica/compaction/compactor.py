@@ -1,6 +1,6 @@
-"""Log compaction: frames move from the logs into the base, so that the logs do not grow forever.
+"""Log compaction: replaces old frames by a snapshot (the base), so that the logs do not grow forever.
 
-Normally a frame is compacted only when it is *stable*, which means that the members have it on disk. A member that
+Normally a frame is compacted only when it is stable, which means that the members have it on disk. A member that
 lacks a compacted frame needs the whole snapshot, and a compacted frame cannot be undone if its log turns out to have
 forked.
 """

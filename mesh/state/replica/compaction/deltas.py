@@ -1,7 +1,7 @@
-"""Fits the blocks of a new base on a volume that has no free space for them beside the old ones.
+"""Lets compaction work on an almost full volume, where the new snapshot's blocks do not fit beside the old ones.
 
 Such a block is first stored as a delta against the old blocks that it replaces (``crdt.core.block_deltas``). Later
-commits *expand* a few deltas each: they store the blocks, and delete the old ones that no other delta needs. The base
+commits expand a few deltas each: they store the blocks, and delete the old ones that no other delta needs. The base
 reads the same after each of these commits, so a crash may come between any two.
 
 Those deltas are expanded first that free the most for what they write. So the free space grows with each commit.

@@ -1,4 +1,4 @@
-"""Converts the blocks that 0.5 has stored or sent to the present format, which is quicker to read.
+"""Migrates storage blocks from the format of release 0.5 to the current one, which is quicker to read.
 
 Each step is a compaction without frames: a new base with the same state, in which a few blocks are replaced. So it
 needs no report from other members, and a crash leaves the old base or the new one (``base.py``). A base may have blocks

@@ -1,8 +1,8 @@
 """Pruning: forgets the closed logs of visitors (nodes without a disk). Their names and writes stay in the document.
 
-A visitor's log is *finished* when it is closed exactly where it ends. It is closed by an operation in another log,
+A visitor's log is finished when it is closed exactly where it ends. It is closed by an operation in another log,
 which depends on all of it. So members that agree on the other logs agree on this one, and need not compare it. Once
-both are compacted, it is *pruned*: it has no stub in the base, no ``Log`` and no entry in a vector. A member that lacks
+both are compacted, it is pruned: it has no stub in the base, no ``Log`` and no entry in a vector. A member that lacks
 it also lacks the operation that closes it. It asks for that operation, and receives the snapshot, which contains both.
 
 Each member prunes independently. If a later frame of a pruned log arrives, ``SpaceState.log`` continues the log.

@@ -21,7 +21,7 @@ _BOUNDARY = re.compile(rb"\xa5[\x00-\x07]")  # occurs every 8 KiB in random byte
 
 
 def digest_of(raw: bytes) -> bytes:
-    """Return the name of a chunk or a block."""
+    """Return the digest that identifies a chunk or a block."""
     return hashlib.sha256(raw).digest()[:DIGEST_BYTES]
 
 

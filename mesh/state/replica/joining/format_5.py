@@ -1,4 +1,4 @@
-"""Makes the snapshot for a member of 0.5, which can read neither packed changes nor blocks of format 6.
+"""Builds snapshots for members running release 0.5, which can read neither packed bulk inserts nor format 6 blocks.
 
 Nodes write no packed change while they know such a member. But it may join later, or have been behind a partition.
 Frames are signed and chained, so they cannot be converted. Instead, each log is withheld from that member up to its
@@ -36,7 +36,7 @@ STEP_BYTES = 256 << 10  # size of blocks in one job of the thread, which compact
 
 
 def is_needed(state: SpaceState) -> bool:
-    """Whether the stored base will not do for a member of 0.5."""
+    """Whether a member running release 0.5 needs a converted snapshot instead of the stored one."""
     return bool(state.base.blocks.bytes_by_format()[6]) or _has_packed_frames(state)
 
 

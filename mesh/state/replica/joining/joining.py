@@ -1,4 +1,4 @@
-"""Joins a snapshot of a peer with the state of this node.
+"""Merges a peer's snapshot into this node's copy of a space (the CRDT join).
 
 A small snapshot is joined into the document at once. A large one would block the event loop for seconds, so a thread
 builds a new document instead: it joins the two bases, and applies this node's frames. The new document then catches up

@@ -1,4 +1,4 @@
-"""Releases the blocks that were kept for a join (``StoredBlocks.keep``), once it is over or has been given up."""
+"""Frees the blocks downloaded for a peer's snapshot (``StoredBlocks.keep``), once it is merged or abandoned."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps the blocks of a base while a peer fetches them, and selects those that a member of 0.5 requests by bitmap."""
+"""Pins a snapshot's blocks while a peer downloads them, and serves the bitmap requests of release 0.5."""
 
 from __future__ import annotations
 

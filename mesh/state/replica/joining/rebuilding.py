@@ -125,7 +125,7 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
         tip = tips.get(log.slot.origin)
         state.truncate(log, floors.get(log.slot.origin, BOTTOM) if tip is None else Head(tip.last, tip.digest))
         yield Feed(Held(log.slot, 0, log.head, None, 0))
-    for origin, tip in tips.items():  # a bridge needs the stub if that record is damaged later
+    for origin, tip in tips.items():  # a forced compaction needs the stub if that record is damaged
         state.log(origin).tip = tip.stub()
     state.is_stale = False
     state.ahead = {}

@@ -4,10 +4,10 @@ If the node writes before it meets a peer, its log gets two histories, although 
 original one, so that one stays. The writes since the restore are withdrawn, and returned to the program
 (``rejected_writes.py``).
 
-An own log is *unchecked* from the start of the node until a peer's history agrees with it. It is *doubted* while a peer
+An own log is unchecked from the start of the node until a peer's history agrees with it. It is disputed while a peer
 reports another history that it has not proven yet.
 
-A node writes *apart* while no peer has checked its log. Such writes may belong to a second history.
+Writes to an unchecked log may belong to a second history.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
         return
     if log.slot.origin not in state.backup.doubted:
         state.backup.doubted[log.slot.origin] = set()
-        state.base.is_outdated = True  # a compaction that is under way may have the frames in doubt
+        state.base.is_outdated = True  # a compaction that is under way may have the disputed frames
         yield Start(_expire_doubt(state, log))
     if (compacted or seq <= log.saved.seq) and peer not in state.backup.doubted[log.slot.origin]:
         state.backup.doubted[log.slot.origin].add(peer)
@@ -77,7 +77,7 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
 
 
 def _ask(state: SpaceState, log: Log, peer: NodeId, after: int) -> Actions:
-    """Ask for the peer's frames until the doubt ends. It may have to compact first, and sends nothing meanwhile."""
+    """Ask for the peer's frames until the dispute ends. It may have to compact first, and sends nothing meanwhile."""
     while log.slot.origin in state.backup.doubted:
         yield SendToPeer(peer, Want(state.name, log.slot.origin, after))
         yield Pause(ASK_AGAIN_NS)
@@ -108,7 +108,7 @@ def _is_history(state: SpaceState, log: Log, head: Head) -> bool:
 
 
 def _expire_doubt(state: SpaceState, log: Log) -> Actions:
-    """End the doubt if no peer proves another history in time, so that a liar cannot block this node's writes."""
+    """End the dispute if no peer proves another history in time, so that a liar cannot block this node's writes."""
     yield Pause(DOUBT_NS)
     if log.slot.origin in state.backup.doubted:
         yield from own_log.mark_checked(state, log)
@@ -210,7 +210,7 @@ def withdraw(state: SpaceState, log: Log, seq: int, warning: str = "") -> Action
 
 
 def _withdraw_dependent_writes(state: SpaceState, log: Log, reason: str) -> Actions:
-    """Withdraw the current log too, if it depends on what ``log`` has lost. The doubt kept it from being sent."""
+    """Withdraw the current log too, if it depends on what ``log`` has lost. The dispute kept it from being sent."""
     mine = state.own
     if not mine.head.seq:
         return

@@ -83,7 +83,7 @@ def _begin(state: SpaceState) -> Actions:
 
 
 def mark_checked(state: SpaceState, log: Log) -> Actions:
-    """Record that an own log agrees with the history of the mesh, which ends any doubt about it."""
+    """Record that an own log agrees with the history of the mesh, which ends any dispute about it."""
     if log.unchecked and (deletes := log.unchecked.on_checked()):
         yield Write([], deletes)
     log.unchecked = None

@@ -1,10 +1,10 @@
-"""Ends the logs of a space where the right of their author ends (``rights.py``).
+"""Enforces revocations: truncates each log where its author's write permission ends (``rights.py``).
 
 Unlike the end of a retired log, this end is not raised by a member that had accepted more. That member truncates its
 copy. Writes of others that depend on the removed operations stay, as they do after a fork.
 
 Compacted operations cannot be removed. But a compaction needs the report of every counted member, or of the larger side
-of a partition (``reports.py``), and the node that made the cut has nothing beyond it.
+of a partition (``reports.py``), and the node that signed the revocation has nothing beyond that end.
 """
 
 from __future__ import annotations

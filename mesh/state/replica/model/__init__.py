@@ -1,1 +1,1 @@
-"""What a replica consists of: its state, the formats of logs and snapshots, and the actions that it can request."""
+"""The data model of a replica: its state, the formats of logs and snapshots, and the effects that it can request."""

@@ -1,4 +1,4 @@
-"""The effects that the functions of this folder request, as values. ``Replica.perform`` carries them out.
+"""The side effects that a replica's functions request, as values. ``Replica.perform`` carries them out.
 
 These functions are generators. Each action is performed before its generator continues, and a failure is raised at the
 ``yield``. Some actions wait, and the state may change meanwhile. The caller of ``perform`` does not wait with them. A

@@ -1,4 +1,4 @@
-"""Keeps blocks that are not in the database in one spool, because together they may be too large for memory."""
+"""Holds storage blocks outside the database, in one buffer that spills to a file if they are too large for memory."""
 
 from __future__ import annotations
 

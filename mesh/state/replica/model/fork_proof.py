@@ -1,4 +1,4 @@
-"""The proof that a log has two histories: two signed frames of it that contradict each other.
+"""Proof of equivocation (a forked log): two frames that one writer has signed, and that contradict each other.
 
 An honest origin signs each sequence once, each frame after the one before it. So two frames of one log contradict each
 other when both cover a sequence, or when the later one begins where the other ends and names another predecessor.
@@ -71,18 +71,16 @@ class Proof(NamedTuple):
 
 
 def pack(proof: Evidence) -> bytes:
-    """Encode a proof for the disk."""
     return len(proof.one).to_bytes(2, "big") + proof.one + proof.other
 
 
 def unpack(raw: bytes) -> Evidence:
-    """Decode the result of ``pack``."""
     size = 2 + int.from_bytes(raw[:2], "big")
     return Evidence(raw[2:size], raw[size:])
 
 
 class Judge(Protocol):
-    """The component that has the log: the spaces or the topics."""
+    """The component that owns the forked log, and so handles the proof: the spaces or the topics."""
 
     def is_proven(self, proof: Proof) -> bool:
         """Whether this fork or an earlier one is known already, so that ``proof`` need not be verified."""

@@ -1,6 +1,6 @@
 """The log of one writer: a chain of signed frames.
 
-Old frames are *compacted*: a snapshot, called the *base*, replaces them (``compactor.py``). The log keeps the *stub* of
+Old frames are compacted: a snapshot, called the *base*, replaces them (``compactor.py``). The log keeps the *stub* of
 the last compacted frame, which is that frame with a hash in place of its body. The next frame refers to the hash of
 this stub, so the chain can continue.
 """
@@ -54,7 +54,7 @@ class Log:
         self.floor = floor  # compacted up to here
         self.saved = floor  # on disk up to here
         self.head = floor  # applied up to here
-        self.stub = stub  # of the frame that ends at the floor
+        self.stub = stub  # the signed header of the frame that ends at the floor
         self.tip = b""  # the stub of the last applied frame, kept in case its record is damaged later
         self.unchecked: Provenance | None = None  # set for an own log until a peer agrees with it (``backup.py``)
         self.fork = fork  # the first sequence number with two histories, or 0

@@ -1,4 +1,4 @@
-"""What a replica needs from ``Spaces``, which owns it. It keeps this folder from depending on the rest of the state."""
+"""The interface through which a replica calls its owner, ``Spaces``, without importing the rest of the package."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.transport.identity import NodeId, Origin
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaOwner:
-    """One object serves all replicas of a node."""
+    """The callbacks of a replica. One object serves all replicas of a node."""
 
     # What a replica reports.
     before_seal: Callable[[], None]  # a frame is about to be signed

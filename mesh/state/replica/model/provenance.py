@@ -1,6 +1,6 @@
-"""What a node records about its own log, to find later where a restored backup diverged from the mesh.
+"""Records the history of a node's own log, to find later where a restored backup diverged from the mesh.
 
-At a start, a restored disk looks like any other. So an own log is *unchecked* until the history of a peer agrees with
+At a start, a restored disk looks like any other. So an own log is unchecked until the history of a peer agrees with
 it (``backup.py``). The frames show where two histories diverge, unless one side has compacted them:
 
 - If the peer has compacted them, the histories diverge at a start of this node, since the original continued from all

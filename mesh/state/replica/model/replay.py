@@ -39,7 +39,7 @@ class Replay:
     def run(
         self, logs: Mapping[Origin, Iterable[SignedFrame]], on_applied: Callable[[SignedFrame], None] | None = None
     ) -> Iterator[SignedFrame]:
-        """Apply what can be applied. Returns the frames that lack a cause or break the order of their log."""
+        """Apply what can be applied. Returns the frames that lack a dependency or break the order of their log."""
         rests = {origin: iter(frames) for origin, frames in logs.items()}  # read as they are needed
         fronts = {origin: next(rest, None) for origin, rest in rests.items()}
         has_progressed = True

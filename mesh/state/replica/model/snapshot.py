@@ -1,4 +1,4 @@
-"""The format of a snapshot: the signed state of a space at a cut, which replaces the frames below that cut.
+"""The snapshot format: the signed state of a space at one position in each log. It replaces the earlier frames.
 
     snapshot   version, stream, sender key, stubs of the last compacted frame of every log, document state
     signature  Ed25519 over purpose "snapshot", mesh id, hash(snapshot); 64 bytes, last
@@ -75,11 +75,11 @@ _decode_maps = msgspec.msgpack.Decoder(list[tuple[MapPath, list[Block]]]).decode
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A space at a cut: ``stubs`` (the last compacted frame of each log) and the document's ``state`` there."""
+    """The ``stubs`` (signed headers) of each log's last compacted frame, and the document's ``state`` there."""
 
     stream: str
     stubs: Mapping[Origin, SignedFrame]
-    state: Bytes  # of ``Document.snapshot``, without ``maps``; empty: nothing was compacted yet
+    state: Bytes  # from ``Document.snapshot``, without ``maps``; empty: nothing was compacted yet
     pruned: Mapping[str, int] = field(default_factory=dict)  # the last sequence of each actor that has no stub
     maps: Maps = field(default_factory=dict)
     blocks: Mapping[bytes, bytes] = field(default_factory=dict)  # those of ``maps`` that this node's disk may lack

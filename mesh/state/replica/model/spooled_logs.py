@@ -1,4 +1,4 @@
-"""Keeps the frames for a replay in one spool: they may be too large for memory, and are needed only one at a time."""
+"""Buffers log frames for a replay, in a file if they are too large for memory. They are read one at a time."""
 
 from __future__ import annotations
 

@@ -108,7 +108,7 @@ class Base:
         self.offers: list[OfferedBase] = []
         self.pins: Counter[KeyRange] = Counter()  # the number of running transfers of each range of pieces
 
-        # For members of 0.5.
+        # For members that run release 0.5.
         self.converted: ConvertedSnapshot | None = None
         self.awaiting_converted: dict[Hashable, Callable[[], None]] = {}  # not empty while the next one is made
 
@@ -139,7 +139,7 @@ class CompactionState:
     def __init__(self, origins_max: int) -> None:
         self.prune_logs_min = max(1, min(PRUNE_LOGS_MIN, origins_max // 4))  # finished logs that justify a compaction
         self.checkpoint: PendingCompaction | None = None
-        self.cost = RewriteCost()  # of storing the changes of large maps, as last estimated
+        self.cost = RewriteCost()  # the cost of storing the changes of large maps, as last estimated
         self.estimated_frames = 0  # the number of frames at that time
         self.log_bytes_max = sys.maxsize  # what the free space of the volume allows
         self.measured_at = 0  # the size of the logs when that was measured
@@ -152,7 +152,7 @@ class IncomingSnapshots:
     """The snapshots of peers that are not joined yet (``joining.py``)."""
 
     def __init__(self) -> None:
-        self.sender: NodeId | None = None  # of the large snapshot that is being joined
+        self.sender: NodeId | None = None  # who sent the large snapshot that is being joined
         self.waiting: tuple[Snapshot, NodeId] | None = None  # the next snapshot and its sender
 
 
@@ -263,7 +263,7 @@ class SpaceState:
         watches: Iterable[Watcher],
         disk: Storage,
     ) -> None:
-        self.name = name  # of the stream
+        self.name = name  # the stream name, which includes the generation
         self.title, _ = read_stream(name)
         self.key = records.stream_key(name)  # the prefix of all its keys on disk
         self.node = services.identity.id

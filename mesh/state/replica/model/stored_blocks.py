@@ -5,9 +5,9 @@ A block is written before the first base that names it, and removed once no base
 
 A block is a part of a large map, and is stored under its digest. A pin keeps the blocks of a base on disk while a
 transfer or a thread still reads them, even if a newer base has replaced it. On a full volume, a block may be
-stored as a *delta* against older blocks, which then stay too (``deltas.py``).
+stored as a delta against older blocks, which then stay too (``deltas.py``).
 
-A join stores blocks as they arrive, long before a base names them. They are *kept* until ``kept_blocks.py`` releases
+A join stores blocks as they arrive, long before a base names them. They are kept until ``kept_blocks.py`` releases
 them. A second record lists them, so that they also outlast a restart.
 """
 

@@ -1,9 +1,9 @@
-"""Replaces frames that this node can no longer send, though its document contains them.
+"""Forces a log compaction when this node can no longer send some frames, though its document contains their changes.
 
 A frame cannot be sent if its record is damaged, or if it was signed under a former secret of the mesh. A peer that
-lacks it could not apply the rest of that log either. To *bridge* the gap, the space is compacted up to the heads of its
-logs, without waiting for the other members. A peer that is behind then receives the snapshot. The price is that a fork
-below that cut can no longer be undone.
+lacks it could not apply the rest of that log either. So the space is compacted up to the heads of its logs, without
+waiting for the other members. A peer that is behind then receives the snapshot. The price is that a fork below those
+heads can no longer be undone.
 
 A large space with readable frames is compacted from disk, on a thread. After damage only the live document has the
 data, and encoding its trunk blocks the event loop for about a second per 150,000 keys.
@@ -26,7 +26,7 @@ PEER_WAIT_NS = SECOND  # guess: a node that has started is linked to its peers w
 
 
 def on_damage(state: SpaceState) -> Actions:
-    """Start a bridge because a record is damaged or missing. Repeated calls start only one."""
+    """Force a compaction because a record is damaged or missing. Repeated calls start only one."""
     state.compaction.is_readable = False
     if not state.compaction.is_bridging:
         state.compaction.is_bridging = True
@@ -36,7 +36,7 @@ def on_damage(state: SpaceState) -> Actions:
 
 
 def on_former_secret(state: SpaceState) -> Actions:
-    """Start a bridge because a peer asks for a frame that was signed under a former secret."""
+    """Force a compaction because a peer asks for a frame that was signed under a former secret."""
     if not state.compaction.is_bridging:
         state.compaction.is_bridging = True
         state.compaction.is_readable = True

@@ -1,4 +1,4 @@
-"""Decides which damage means lost data, and describes it. A running node and ``gossamer check`` use the same rules.
+"""Decides which disk corruption counts as data loss, and describes it, for running nodes and ``gossamer check``.
 
     damaged              the loss lasts
     a block              while the space has holes
@@ -50,7 +50,7 @@ ACCEPT = "restore a backup, or accept the loss: gossamer check --accept"
 
 
 class SpaceOnDisk(NamedTuple):
-    """What the rules need to know of a space."""
+    """The stored state of a space, as far as ``assess`` needs it."""
 
     floors: Mapping[str, int]  # how far the log of each actor is compacted
     holes: Holes

@@ -1,4 +1,4 @@
-"""Keeps a space in use after blocks of its base were damaged, until other members supply what they contained.
+"""Keeps a space usable after blocks of its snapshot (the base) were corrupted, until other members supply the data.
 
 The base gets *holes* in place of these blocks (``crdt.engine.holes``). They are part of its snapshot, so no member
 takes the loss for a deletion, and a member that gets the space from here has them too. Each member with holes asks the

@@ -1,4 +1,4 @@
-"""Makes ``confirm`` raise when writes of this node were undone because its right has ended."""
+"""Makes ``space.confirm()`` raise when this node's writes were undone because its write permission was revoked."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Takes local changes to the log of this node: signs them, stores them, and undoes them if that fails.
+"""The local write path: signs changes, appends them to this node's log on disk, and undoes them if that fails.
 
     document -> signer -> frame -> journal -> (durable) -> ``Held``, so that it is pushed
 
@@ -297,7 +297,6 @@ class LogWriter:
             self._perform(take_back(self._state, str(fault), "the disk refused a commit"))
 
     def discard(self) -> None:
-        """Discard the changes that are not signed yet."""
         self._sealer.take()
 
     def defer(self, key: object, act: Callable[[], None]) -> None:
