@@ -28,7 +28,7 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import ValuesBeforeJoin
-from crdt.engine.paging import pageable_maps, trunk_of
+from crdt.engine.paging import pageable_maps, unpaged_part
 from crdt.typed.fields import has_fields
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
@@ -183,7 +183,7 @@ class Document(Intake, Objects):
         self._require_committed()
         if self._history is not None:
             mine = self.clock
-            self._history.cut({actor: min(count, mine.get(actor)) for actor, count in stable_clock.items()})
+            self._history.trim({actor: min(count, mine.get(actor)) for actor, count in stable_clock.items()})
 
     def collect_garbage(
         self, *, lead: bool = True, is_enough: Callable[[Collection[str]], bool] = lambda answered: True
@@ -296,7 +296,7 @@ class Document(Intake, Objects):
         self._add_deps(advanced)
         self._digest = None
         self.stale.note_all(self._root)
-        self._census = None  # the snapshot may include another leader's barrier
+        self._gc_round = None  # the snapshot may include another leader's barrier
         self.hlc.observe(theirs.hlc)
         if self._history is not None:
             self._history.skip({self.actors.names[index]: mine[index] for index in advanced})
@@ -401,9 +401,9 @@ class Document(Intake, Objects):
         if self._history is not None:
             kept_count, kept_bytes = self._history.weight()
         paged = {path: store.paged for path, store in pageable_maps(self._root) if store.paged is not None}
-        trunk = trunk_of(self._root, list(paged))
-        keys = snapshots.weights(self._root, trunk, self.actors, self._clock)
-        size = len(snapshots.write(trunk, self.actors, self._clock, self.hlc.now))
+        unpaged = unpaged_part(self._root, list(paged))
+        keys = snapshots.weights(self._root, unpaged, self.actors, self._clock)
+        size = len(snapshots.write(unpaged, self.actors, self._clock, self.hlc.now))
         for path, children in paged.items():
             stored = sum(block.size for block in children.blocks)
             keys[path[0]]["bytes"] += stored

@@ -335,7 +335,7 @@ class World(TimeControl, Trouble, Generic[P]):
         spaces = at.inside.spaces
 
         def limited_positions(member: SimNode[Any], keys: Any) -> list[Any]:
-            held = member.inside.spaces.cuts.positions(keys, member.node.id)
+            held = member.inside.spaces.cutoffs.positions(keys, member.node.id)
             return [position for position in held if spaces.holders.audience.is_limited(position[0])]
 
         def cut(keys: Any) -> Any:
@@ -343,7 +343,7 @@ class World(TimeControl, Trouble, Generic[P]):
             for member in self.nodes:
                 if member.answers and getattr(member.node, "id", None) in trust.invitees:
                     positions[member.inside.identity.id] = limited_positions(member, keys)
-            return spaces.cuts.of_keys(keys, positions)
+            return spaces.cutoffs.of_keys(keys, positions)
 
         called = [member.id for member in at.node.members() if member.name == name and member.id in trust.invitees]
         replicas = [key for key in called if trust.invitees[key].is_replica and not trust.keys(name)]
@@ -371,7 +371,7 @@ class World(TimeControl, Trouble, Generic[P]):
             raise ValueError(f"all members need the namespace {namespace!r}, so it cannot be private: choose another")
 
         def sign() -> bytes:
-            cut, dropped = at.inside.spaces.cuts.of_namespace(namespace, {})
+            cut, dropped = at.inside.spaces.cutoffs.of_namespace(namespace, {})
             return self.admin.sign(Privacy(namespace, cut, tuple(dropped)))
 
         if namespace not in self._trust_of(at).private:

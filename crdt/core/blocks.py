@@ -202,13 +202,13 @@ def rewrite(
 
     A map with small entries has ``scale`` times as many in a block.
     """
-    cutter = _Cutter(read, write, BLOCK_ENTRIES * scale)
+    builder = _BlockBuilder(read, write, BLOCK_ENTRIES * scale)
     done = 0  # the number of blocks that were kept or opened
     rest: list[_Entry] = []  # the entries of the open block that lie behind the changes so far
     for index, group in _grouped(blocks, iter(changes)):
         if index >= done:
-            cutter.extend(rest)
-            cutter.keep(blocks[done:index])
+            builder.extend(rest)
+            builder.keep(blocks[done:index])
             done = index + 1
             rest = _decode_contents(read(blocks[index].digest)).entries() if blocks else []
         passed = bisect_right(rest, _position(group[-1]), key=_position)
@@ -216,11 +216,11 @@ def rewrite(
         if passed:
             merged = sorted({_position(entry): entry for entry in chain(rest[:passed], group)}.values())
             del rest[:passed]
-        cutter.extend([*filter(_body, merged)])
-    cutter.extend(rest)
-    cutter.keep(blocks[done:])
-    cutter.cut()
-    return cutter.blocks
+        builder.extend([*filter(_body, merged)])
+    builder.extend(rest)
+    builder.keep(blocks[done:])
+    builder.end_block()
+    return builder.blocks
 
 
 def _grouped(blocks: Sequence[Block], changes: Iterator[_Entry]) -> Iterator[tuple[int, list[_Entry]]]:
@@ -235,7 +235,7 @@ def _grouped(blocks: Sequence[Block], changes: Iterator[_Entry]) -> Iterator[tup
             start = end
 
 
-class _Cutter:
+class _BlockBuilder:
     """Collects sorted entries, and splits them into ``blocks``."""
 
     def __init__(self, read: Read, write: Write, average_count: int) -> None:
@@ -248,7 +248,7 @@ class _Cutter:
 
     def keep(self, unchanged: Sequence[Block]) -> None:
         if unchanged:
-            self.cut()
+            self.end_block()
             self.blocks += unchanged
 
     def extend(self, entries: list[_Entry]) -> None:
@@ -260,7 +260,7 @@ class _Cutter:
             self._size = _size_of_bodies(self._entries)
         self._continue(entries[: starts[0]] if starts else entries)
         for start, end in pairwise([*starts, len(entries)]):
-            self.cut()
+            self.end_block()
             self._continue(entries[start:end])
 
     def _continue(self, entries: list[_Entry]) -> None:
@@ -272,11 +272,11 @@ class _Cutter:
             return
         for entry in entries:
             if self._size >= BLOCK_BYTES:
-                self.cut()
+                self.end_block()
             self._entries.append(entry)
             self._size += len(_body(entry))
 
-    def cut(self) -> None:
+    def end_block(self) -> None:
         """End the current block, if it has entries."""
         if not self._entries:
             return

@@ -15,7 +15,7 @@ depends on the barrier. Once all actors that are not retired have answered, any 
 
 So the leader may then discard what is in the list and has not changed since.
 
-Two purges of one sequence must not be concurrent, so of two leaders one gives up (``Census.on_applied``). Each needs
+Two purges of one sequence must not be concurrent, so of two leaders one gives up (``GcRound.on_applied``). Each needs
 the other's answer, which arrives after the other's barrier. A snapshot may hide it, so a join ends a round too.
 
 Source: causal stability, Baquero, Almeida and Shoker 2014 (arXiv:1710.04469, section 5). Here replicas answer, since
@@ -34,7 +34,7 @@ from crdt.core.actors import is_genesis
 from crdt.core.causal import Store
 from crdt.core.path import Step, as_wire, below
 from crdt.core.slots import Slots
-from crdt.engine.census import Census, GarbagePart
+from crdt.engine.gc_round import GarbagePart, GcRound
 from crdt.engine.retirement import Barrier
 from crdt.engine.writer import DocumentWriter
 from crdt.sequence.nested import ListStore
@@ -83,25 +83,25 @@ def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: I
     """Finish the current round if all have answered, begin or repeat one if leading, and answer another leader."""
     if doc.overtaken:
         doc.retire(*doc.overtaken)
-    census = doc._census
-    if census is not None:
-        unanswered = _unanswered(doc, census, is_awaited)
+    gc_round = doc._gc_round
+    if gc_round is not None:
+        unanswered = _unanswered(doc, gc_round, is_awaited)
         if any(index in doc._root.closed for index in unanswered):
             # That actor will never answer. But replicas that answered before its retirement may have accepted more of
             # its log since, so they must be asked again.
-            doc._census = None
-        elif not unanswered and is_enough([doc.actors.names[index] for index in census.answered]):
-            yield from _discard(doc, census, lambda: doc._census is census)
-            doc._census = None
+            doc._gc_round = None
+        elif not unanswered and is_enough([doc.actors.names[index] for index in gc_round.answered]):
+            yield from _discard(doc, gc_round, lambda: doc._gc_round is gc_round)
+            doc._gc_round = None
     if lead:
-        if doc._census is not None:
-            doc._census.attempts += 1
-            if doc._census.attempts % ASK_AGAIN == 0:
+        if doc._gc_round is not None:
+            doc._gc_round.attempts += 1
+            if doc._gc_round.attempts % ASK_AGAIN == 0:
                 _ask(doc)
         elif doc._root.backoff:
             doc._root.backoff -= 1
         else:
-            yield from _take_census(doc, is_enough, is_awaited)
+            yield from _begin_round(doc, is_enough, is_awaited)
     if doc._root.is_asked:
         doc.write(Barrier("", asks=False))
 
@@ -112,16 +112,16 @@ def _other_writers(doc: DocumentWriter) -> list[int]:
     return [index for index in writers if index != doc.index and not is_genesis(names[index])]
 
 
-def _unanswered(doc: DocumentWriter, census: Census, is_awaited: IsAwaited) -> list[int]:
+def _unanswered(doc: DocumentWriter, gc_round: GcRound, is_awaited: IsAwaited) -> list[int]:
     """Return the actors whose answers are still needed, including those that have appeared since the round began."""
     return [
         index
         for index in _other_writers(doc)
-        if index not in census.closed and index not in census.answered and is_awaited(doc.actors.names[index])
+        if index not in gc_round.closed and index not in gc_round.answered and is_awaited(doc.actors.names[index])
     ]
 
 
-def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
+def _begin_round(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
     """Search for garbage and write a barrier. If no answer is needed, discard the garbage at once instead."""
     parts: list[GarbagePart] = []
     for work in _search(doc._root, (), b"", parts):
@@ -136,11 +136,11 @@ def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited
         return
     parts.sort(key=attrgetter("order"))
     parts.reverse()
-    census = Census(doc.actor, doc.upcoming, doc._clock, doc._root.closed, parts)
-    if not _unanswered(doc, census, is_awaited) and is_enough([]):
-        yield from _discard(doc, census, lambda: not _unanswered(doc, census, is_awaited))
+    gc_round = GcRound(doc.actor, doc.upcoming, doc._clock, doc._root.closed, parts)
+    if not _unanswered(doc, gc_round, is_awaited) and is_enough([]):
+        yield from _discard(doc, gc_round, lambda: not _unanswered(doc, gc_round, is_awaited))
     else:
-        doc._census = census
+        doc._gc_round = gc_round
         _ask(doc)
 
 
@@ -149,19 +149,19 @@ def _ask(doc: DocumentWriter) -> None:
     doc._root.backoff = 0  # the barrier has set it, but a leader does not wait for itself
 
 
-def _discard(doc: DocumentWriter, census: Census, is_valid: Callable[[], bool]) -> Iterator[Progress]:
+def _discard(doc: DocumentWriter, gc_round: GcRound, is_valid: Callable[[], bool]) -> Iterator[Progress]:
     """Write the operations that discard the garbage. Changes arrive between steps, so each step asks ``is_valid``."""
-    while census.parts and is_valid():
-        garbage = census.parts[-1]
+    while gc_round.parts and is_valid():
+        garbage = gc_round.parts[-1]
         store = doc.find(garbage.path, garbage.store)
         discarded = 0
         work = BLOCK_WORK if doc.has_paged_maps else OPERATION_WORK
         if store is not None:
             work += store.size()
-            for op, count in store.forgetting(garbage.part, census.clock, as_wire(garbage.path), doc):
+            for op, count in store.forgetting(garbage.part, gc_round.clock, as_wire(garbage.path), doc):
                 doc.write(op, True)
                 discarded += count
-        census.parts.pop()  # only now, since the guard may reject the write
+        gc_round.parts.pop()  # only now, since the guard may reject the write
         yield work + discarded, discarded
 
 

@@ -35,7 +35,7 @@ class _ActorChanges:
 
 
 class History:
-    """The applied changes, by actor. It grows until ``cut`` is called.
+    """The applied changes, by actor. It grows until ``trim`` is called.
 
     Most changes are never requested. So they are indexed only when the history is read, and one that arrived as bytes
     is kept as those, which take less memory.
@@ -87,7 +87,7 @@ class History:
                 by_position[kept.positions[index]] = kept.change_at(index)
         return [by_position[position] for position in sorted(by_position)]
 
-    def cut(self, clock: Mapping[str, int]) -> None:
+    def trim(self, clock: Mapping[str, int]) -> None:
         """Drop the changes that ``clock`` includes completely."""
         self._index_fresh()
         for actor, count in clock.items():

@@ -282,7 +282,7 @@ class HoleJoin:
     def _join_map(
         self, path: MapPath, ours: PagedState, theirs: PagedState, read: Read, write: Write
     ) -> Sequence[Block]:
-        """Return the blocks of the joined map at ``path``, which is removed from both trunks."""
+        """Return the blocks of the joined map at ``path``, which is removed from both unpaged parts."""
         pairs = side_by_side(ours.take_entries(path, theirs, read), theirs.take_entries(path, ours, read))
 
         def changes() -> Iterator[BlockEntry]:

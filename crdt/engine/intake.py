@@ -116,8 +116,8 @@ class Intake(DocumentWriter):
             self._drop_implied_deps((change.needs,))
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._census is not None:
-            self._update_census(index, batch)
+        if self._gc_round is not None:
+            self._update_gc_round(index, batch)
         hlc = self.hlc
         if stamp > hlc.now:
             if stamp <= hlc.followed_max:
@@ -186,8 +186,8 @@ class Intake(DocumentWriter):
             self._drop_implied_deps(causes)
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._census is not None:
-            self._update_census(index, batch)
+        if self._gc_round is not None:
+            self._update_gc_round(index, batch)
         if latest > self.hlc.now and self.hlc.observe(latest):
             # The latest timestamp is too far ahead to be followed, but an earlier one may not be.
             for change in batch:
@@ -340,8 +340,8 @@ class Intake(DocumentWriter):
         else:
             self._news[index] = None
             self._drop_implied_deps([change.needs])
-            if self._census is not None:
-                self._update_census(index, (change,))
+            if self._gc_round is not None:
+                self._update_gc_round(index, (change,))
         if stamp > self.hlc.now:
             self.hlc.observe(stamp)
         if self._history is not None:
@@ -367,9 +367,9 @@ class Intake(DocumentWriter):
                 if self._clock[index] == count:
                     deps.pop(index, None)
 
-    def _update_census(self, index: int, changes: Iterable[Change]) -> None:
-        if self._census is not None and not self._census.on_applied(index, changes):
-            self._census = None
+    def _update_gc_round(self, index: int, changes: Iterable[Change]) -> None:
+        if self._gc_round is not None and not self._gc_round.on_applied(index, changes):
+            self._gc_round = None
 
     def _require_duplicate(self, change: Change, applied: int) -> None:
         """Raise ``ActorReused`` if another change is known to have been applied at this sequence number."""

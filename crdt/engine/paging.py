@@ -44,8 +44,8 @@ from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 
 PAGED_MIN = 1024  # a map with this many entries is paged; a smaller one is read whole in about 10 ms
-TABLES_WEIGHT_MAX = 16_384  # total ``weight_of`` a trunk's tables: 1,000 small records, or 1 MiB of large ones
-TABLE_ELEMENT_BYTES = 64  # for that weight. A trunk is written whole, which must be possible on a small, full volume
+TABLES_WEIGHT_MAX = 16_384  # total ``weight_of`` unpaged tables: 1,000 small records, or 1 MiB of large ones
+TABLE_ELEMENT_BYTES = 64  # for that weight. They are written whole, which must be possible on a small, full volume
 LARGE_BYTES = 4 << 20  # blocks below this total size are read whole in about 20 ms, if the entries are few
 MARKS_SCALE = 4  # marks are about this much smaller than records, so a block holds this many times more of them
 RELEASED_ENTRIES = 4096  # freed in one step, in a few milliseconds
@@ -134,7 +134,7 @@ def tables_in(maps: Maps) -> list[list[Block]]:
 
 
 def attach(doc: DocumentWriter, maps: Maps) -> None:
-    """Add the paged maps to a document that was loaded from their trunk."""
+    """Add the paged maps to a document that was loaded from their unpaged part."""
     for path, blocks in maps.items():
         store = doc.holders(path)[-1].open(path[-1], MapStore)
         store.children = Paged(doc.pager, blocks, {})
@@ -172,15 +172,15 @@ def _freeze(doc: DocumentWriter) -> dict[MapPath, Paged]:
     return found
 
 
-def trunk_of(root: Root, paths: Sequence[MapPath]) -> Root:
+def unpaged_part(root: Root, paths: Sequence[MapPath]) -> Root:
     """Return ``root`` without the maps at ``paths``. All other objects are shared, and not copied."""
-    trunk = Root(root.names, dict(root.children), root.closed, root.forgets)
+    unpaged = Root(root.names, dict(root.children), root.closed, root.forgets)
     for key in {path[0] for path in paths if len(path) > 1}:
         marks = root.child(key, MapStore)
-        _put_map(trunk, key, MapStore(root.names, dict(marks.children)))
+        _put_map(unpaged, key, MapStore(root.names, dict(marks.children)))
     for path in paths:
-        _take_map(trunk, path)
-    return trunk
+        _take_map(unpaged, path)
+    return unpaged
 
 
 def _put_map(holder: MapStore, key: str, store: MapStore | None) -> None:
@@ -215,18 +215,18 @@ class _Frozen(NamedTuple):
 class Checkpoint:
     """The state of a document at one moment. The document may change while a thread encodes it.
 
-    Taking it costs the encoding of the trunk, and nothing for the paged maps. ``trunk`` is None if it has more than
-    ``weight_max`` elements: the caller must then build that state by replaying the logs.
+    Taking it costs the encoding of the unpaged part, and nothing for the paged maps. ``unpaged`` is None if it has more
+    than ``weight_max`` elements: the caller must then build that state by replaying the logs.
     """
 
     def __init__(self, doc: DocumentWriter, weight_max: int | None = None) -> None:
         self._names = doc.actors
         self._maps = {path: _Frozen(paged.blocks, paged.frozen) for path, paged in _freeze(doc).items()}
-        trunk = trunk_of(doc._root, list(self._maps))
-        self.trunk: bytes | None = None
-        if weight_max is None or weight_of(trunk, weight_max) <= weight_max:
+        unpaged = unpaged_part(doc._root, list(self._maps))
+        self.unpaged: bytes | None = None
+        if weight_max is None or weight_of(unpaged, weight_max) <= weight_max:
             # Each entry names its own actors, so those that only a paged map mentions are not needed here.
-            self.trunk = snapshots.write(trunk, doc.actors, doc._clock, doc.hlc.now)
+            self.unpaged = snapshots.write(unpaged, doc.actors, doc._clock, doc.hlc.now)
 
     def encode_maps(self, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
         """Return the blocks of the paged maps. Only those with changed entries are read and written."""
@@ -249,7 +249,7 @@ class Checkpoint:
                 continue  # it was deleted since, so what is there now has no part in these blocks
             if path in maps:
                 paged.rebase(maps[path], frozen.entries)
-            else:  # a replay has found it small enough for the trunk
+            else:  # a replay has found it small enough for the unpaged part
                 store.children = dict(paged)
 
     def release(self, doc: DocumentWriter) -> Iterator[None]:
@@ -301,11 +301,11 @@ def check_map_path(path: MapPath) -> None:
         raise InvalidBytes("blocks are not allowed at this path")
 
 
-def check_maps(trunk: DocumentWriter, maps: Maps) -> None:
-    """Raise ``InvalidBytes`` unless these can be the paged maps of ``trunk``. No block is read."""
+def check_maps(unpaged: DocumentWriter, maps: Maps) -> None:
+    """Raise ``InvalidBytes`` unless these can be the paged maps of ``unpaged``. No block is read."""
     for path, blocks in maps.items():
         check_map_path(path)
-        if find(trunk._root, path, MapStore) is not None:
+        if find(unpaged._root, path, MapStore) is not None:
             raise InvalidBytes("blocks are not allowed at this path")
         if not blocks or any(earlier.last >= later.first for earlier, later in pairwise(blocks)):
             raise InvalidBytes("blocks are missing or out of order")
@@ -320,27 +320,27 @@ def check_blocks(maps: Maps, clock: Mapping[str, int], read: Read) -> None:
 
 
 class PagedState(NamedTuple):
-    """One of two states that are joined: a document that was loaded from its trunk, and its paged maps."""
+    """One of two states that are joined: a document that was loaded from its unpaged part, and its paged maps."""
 
-    trunk: DocumentWriter
+    unpaged: DocumentWriter
     maps: Maps
 
     @property
     def clock(self) -> dict[str, int]:
-        return dict(zip(self.trunk.actors.names, self.trunk._clock, strict=True))
+        return dict(zip(self.unpaged.actors.names, self.unpaged._clock, strict=True))
 
     def take_entries(self, path: MapPath, other: PagedState, read: Read) -> Iterator[BlockEntry]:
-        """Return the entries at ``path``, except in blocks that ``other`` has too. A map in the trunk is removed."""
+        """Return the entries at ``path``, except in blocks that ``other`` has too. An unpaged map is removed."""
         if path in self.maps:
             return entries_in(unshared(self.maps[path], other.maps.get(path, ())), read)
-        store = _take_map(self.trunk._root, path)
+        store = _take_map(self.unpaged._root, path)
         children = {} if store is None else store.children
-        encoder = EntryEncoder(self.trunk.actors)
+        encoder = EntryEncoder(self.unpaged.actors)
         return (encoder.encode(key, children[key]) for key in in_steps(list(children), position_of))
 
 
 def join_maps(ours: PagedState, theirs: PagedState, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
-    """Join the maps that are paged on either side. The caller joins what is left in the trunks.
+    """Join the maps that are paged on either side. The caller joins what is left in the unpaged parts.
 
     An entry that both sides have is its own join, so the blocks that they share are not read.
     """

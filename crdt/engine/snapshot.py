@@ -262,9 +262,9 @@ def _header(root: Root, table: ActorTable, names: Ranks, clock: Sequence[int], h
     return VERSION, _write_names(names.names), counts, closed, root.forgets, hlc
 
 
-def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:
-    """Return the figures for each key in ``Document.stats``. The bytes are only those in ``trunk``."""
-    names = _ranks(trunk, table, clock)
+def weights(root: MapStore, unpaged: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:
+    """Return the figures for each key in ``Document.stats``. The bytes are only those in ``unpaged``."""
+    names = _ranks(unpaged, table, clock)
     found = {}
     for key in sorted_keys(root.children):
         stores = root.at(key)
@@ -272,7 +272,7 @@ def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[
             "type": " ".join(store.kind for store in stores),
             "elements": sum(store.size() for store in stores if store.is_live()),
             "removed": sum(store.removed_count() for store in stores),
-            "bytes": sum(len(_encode((key, store.kind, store.freeze(names, live=False)))) for store in trunk.at(key)),
+            "bytes": sum(len(_encode((key, store.kind, store.freeze(names, live=False)))) for store in unpaged.at(key)),
         }
     return found
 

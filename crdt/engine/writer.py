@@ -23,10 +23,10 @@ from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
 from crdt.core.paged import Paged, Pager
 from crdt.core.path import Name, Route, Step, WireStep, actors_of, as_keys, as_steps, as_wire, is_deep, resolved
 from crdt.core.slots import Slot, copy_slot
-from crdt.engine.census import Census
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Events, conflicts_under
+from crdt.engine.gc_round import GcRound
 from crdt.engine.history import History
 from crdt.engine.retirement import Barrier, Retire
 from crdt.engine.stale import Stale
@@ -66,7 +66,7 @@ class DocumentWriter(Tree):
         self._history: History | None = History() if keep_history else None
         self._transaction: Transaction | None = None  # the outermost open one
         self._digest: Digest | None = None  # a cache, from the first call of ``digest`` on
-        self._census: Census | None = None  # while this replica leads a round of garbage collection
+        self._gc_round: GcRound | None = None  # while this replica leads a round of garbage collection
         self.stale = Stale()
         self.pager = Pager(self.actors, self._clock)
         self.has_paged_maps = False
@@ -82,7 +82,7 @@ class DocumentWriter(Tree):
             self.actor = check_actor(actor)
         except ValueError as error:
             raise InvalidValue(str(error)) from None
-        self._census = None  # the answers would name the former actor
+        self._gc_round = None  # the answers would name the former actor
         self.index = self._intern(actor)  # the number of ``actor``
         self._news: dict[int, None] = {}  # the actors that the next local change must list as dependencies
         self._add_deps([index for index, count in enumerate(self._clock) if count])

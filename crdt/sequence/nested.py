@@ -33,7 +33,7 @@ OBJECT = 0xC1  # the first byte of a marker. MessagePack never uses it, so no va
 REVIVED = b"\xc1"  # the marker of an object that was removed, but has a surviving write
 
 
-def mark_of(kind: str) -> bytes:
+def marker_of(kind: str) -> bytes:
     return REVIVED + kind.encode()
 
 
@@ -63,7 +63,7 @@ class InsertObjects(Insert, tag=17):
 
     @property
     def content(self) -> list[bytes]:
-        return [mark_of(kind) for kind in self.kinds]
+        return [marker_of(kind) for kind in self.kinds]
 
     def perform(self, store: ListStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         store.table()  # without a table, the markers would be read as values

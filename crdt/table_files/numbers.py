@@ -106,7 +106,7 @@ class NumberReader:
         raise BadCell(f"{quoted(cell)} can mean {whole}, or a number with three decimals", remedy)
 
 
-def share_marks(columns: Collection[NumberReader], *, prefers_point: bool) -> None:
+def share_decimal_mark(columns: Collection[NumberReader], *, prefers_point: bool) -> None:
     """Give the columns without a proof the decimal mark of the others. Call it after their surveys."""
     marks = {column.mark for column in columns if column.mark}
     for column in columns:

@@ -19,7 +19,7 @@ from crdt.table_files.decoding import FileText
 from crdt.table_files.grid import Grid, find_header, sheet_of
 from crdt.table_files.ids import SeenIds
 from crdt.table_files.json_rows import is_json_file, read_json
-from crdt.table_files.numbers import share_marks
+from crdt.table_files.numbers import share_decimal_mark
 from crdt.table_files.problems import BadFile, Problem, Problems
 from crdt.table_files.records import ImportedRecord, LookUp, RecordReader
 from crdt.table_files.sheet import ExpectedNames, Sheet, SheetHeader
@@ -104,7 +104,9 @@ class ImportedTable:
                 reader.survey(batch.numbers, batch.columns[index])
         # JSON has a decimal point. So has a file with commas between its cells, unless it shows a decimal comma.
         prefers_point = self._sheet.is_json or self._sheet.separator == ","
-        share_marks([reader.numbers for reader in readers.values() if reader.numbers], prefers_point=prefers_point)
+        share_decimal_mark(
+            [reader.numbers for reader in readers.values() if reader.numbers], prefers_point=prefers_point
+        )
 
     def batches(self) -> Iterator[list[ImportedRecord]]:
         """Yield the records, once. Store none before the end, where it raises ``BadFile`` if any row has a problem."""

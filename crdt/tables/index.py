@@ -47,7 +47,7 @@ T = TypeVar("T")
 # least recently used index is dropped.
 MODELS_MAX = 4
 STEP_RECORDS = 128  # records that one step reads. That takes 2 ms, or 40 ms if each is in another block
-SAMPLES = 16  # ``doubt`` checks about this many rows across the ids
+SAMPLES = 16  # ``spot_check`` checks about this many rows across the ids
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
 UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the table has got new blocks
 UNSAVED_MAX = 65_536  # changed rows that are, however large the table. This bounds the time of a commit
@@ -441,7 +441,7 @@ class Index:
 
     # -- checking ------------------------------------------------------------------------------------------------------
 
-    def doubt(self, doc: DocumentWriter) -> None:
+    def spot_check(self, doc: DocumentWriter) -> None:
         """Check a sample of the rows. They come from an earlier process, whose code may have been different."""
 
         def is_current(id: str) -> bool:

@@ -151,12 +151,12 @@ class MirrorTable:
         return [*map(attrgetter(column.name), records)]
 
     def stored_rows(self, ids: Sequence[str]) -> list[Row]:
-        return self.database.execute(f"SELECT * FROM {self._by_id} WHERE id IN ({_marks(ids)})", ids).fetchall()
+        return self.database.execute(f"SELECT * FROM {self._by_id} WHERE id IN ({_params(ids)})", ids).fetchall()
 
     def stored_unfit(self, ids: Sequence[str]) -> list[str]:
         if not self.summary.invalid:
             return []
-        select = f"SELECT id FROM {UNFIT} WHERE name = ? AND id IN ({_marks(ids)})"
+        select = f"SELECT id FROM {UNFIT} WHERE name = ? AND id IN ({_params(ids)})"
         return [*map(_id_of, self.database.execute(select, (self.name, *ids)))]
 
     def replace(self, ids: Sequence[str], rows: list[Row], unfit: list[str]) -> int:
@@ -179,7 +179,7 @@ class MirrorTable:
 
         write = self.database.write
         if deleted:
-            write(f"DELETE FROM {self._by_id} WHERE id IN ({_marks(deleted)})", [[*map(_id_of, deleted)]])
+            write(f"DELETE FROM {self._by_id} WHERE id IN ({_params(deleted)})", [[*map(_id_of, deleted)]])
         if updated:  # in place, so that an edit does not reorder the result of a statement without ORDER BY
             write(f"UPDATE {self._by_id} SET {self._assignments()} WHERE id = ?", [(*it[1:], it[0]) for it in updated])
         if inserted:
@@ -191,7 +191,7 @@ class MirrorTable:
     def _insert(self, rows: list[Row]) -> None:
         """Insert many rows with each statement, since each run of one releases the GIL and opens all SQLite indexes."""
         insert = f"INSERT OR FAIL INTO {self._table} VALUES "  # with FAIL, SQLite needs no journal to undo a statement
-        values = f"({_marks(rows[0])})"
+        values = f"({_params(rows[0])})"
         size = max(1, min(ROWS_TOGETHER, PARAMETERS_MAX // len(rows[0])))
         whole = len(rows) - len(rows) % size
         groups = [[*chain.from_iterable(rows[at : at + size])] for at in range(0, whole, size)]
@@ -388,7 +388,7 @@ class MirrorTable:
         for at in self._untyped:
             is_found = is_in(f"opaque{at}", f"d{at} = stored.d{at} AND {_is_opaque(at)}")
             tests.append(f"(NOT {_is_opaque(at)} OR {is_found})")
-        tests.append(f"rowid IN (SELECT rowid FROM {self._by_id} WHERE id IN ({_marks(ids)}))")
+        tests.append(f"rowid IN (SELECT rowid FROM {self._by_id} WHERE id IN ({_params(ids)}))")
         select = f"SELECT id FROM {self._table} AS stored NOT INDEXED WHERE {' AND '.join(tests)}"
         found = [*map(_id_of, self.database.execute(select, ids)), *self.stored_unfit(ids)]
         return Counter(found) == Counter(ids)
@@ -431,5 +431,5 @@ def _length_and_id(position: bytes) -> tuple[int, str]:
             return (0 if first < b"\xa0" else 1 << 32), ""
 
 
-def _marks(values: Sequence[Any]) -> str:
+def _params(values: Sequence[Any]) -> str:
     return ", ".join("?" * len(values))

@@ -48,7 +48,7 @@ class Checked(NamedTuple):
     value_bytes_max: int
 
 
-class Damaged(Exception):
+class MirrorDamaged(Exception):
     """The file of the mirror is damaged."""
 
 
@@ -109,7 +109,7 @@ def run(
     parameters: Sequence[Cell],
     must_end: Callable[[], bool],
 ) -> tuple[tuple[str, ...], list[tuple[Cell, ...]]]:
-    """Return the names of the columns, and the rows. Raises ``InvalidValue`` and ``Damaged``.
+    """Return the names of the columns, and the rows. Raises ``InvalidValue`` and ``MirrorDamaged``.
 
     ``must_end`` is asked after each ``PROGRESS_STEPS``. After an error, the snapshot must be closed.
     """
@@ -123,7 +123,7 @@ def run(
     except (sqlite3.Error, UnicodeDecodeError) as wrong:
         code = getattr(wrong, "sqlite_errorcode", 0) & 0xFF
         if code in _DAMAGE:
-            raise Damaged(str(wrong)) from None
+            raise MirrorDamaged(str(wrong)) from None
         if code == sqlite3.SQLITE_TOOBIG:
             raise InvalidValue(f"a value of the statement exceeds {checked.value_bytes_max:,} bytes") from None
         raise InvalidValue(f"the statement failed: {_reason(wrong)}") from None

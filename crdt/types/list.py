@@ -21,7 +21,7 @@ from crdt.sequence.arranging import moves
 from crdt.sequence.edits import RANGES_MAX, write_targets
 from crdt.sequence.fugue import ROOT
 from crdt.sequence.moves import Move
-from crdt.sequence.nested import OBJECT, EraseObjects, EraseValues, InsertObjects, InsertValues, ListStore, mark_of
+from crdt.sequence.nested import OBJECT, EraseObjects, EraseValues, InsertObjects, InsertValues, ListStore, marker_of
 from crdt.types.cursor import SequenceHandle
 from crdt.types.handle import HANDLES, Handle, shown
 from crdt.types.map import MapStore
@@ -278,7 +278,7 @@ class List(SequenceHandle, Places[int]):
                 known = ", ".join(sorted(handle.__name__ for handle in HANDLES.values()))
                 raise InvalidValue(f"{value.__name__} is not a CRDT type; use one of {known}")
             self._below(("", 0, 0))  # raises if the object would be nested too deep
-            return mark_of(kind)
+            return marker_of(kind)
         if isinstance(value, Handle):
             raise InvalidValue(f"{value.no_value}, or the class {type(value).__name__} to create a new object")
         return pack(value)

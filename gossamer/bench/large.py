@@ -27,7 +27,7 @@ from gossamer.bench.stalls import Flushes, Steps, watched
 from gossamer.bench.table import Line, show
 from mesh import Node
 from mesh.state.replica.joining.rebuilding import rebuild
-from mesh.state.replica.logs.retirement import tend
+from mesh.state.replica.logs.retirement import clean_up
 from mesh.state.replica.replica import Replica
 
 T = TypeVar("T")
@@ -89,7 +89,7 @@ async def collect(alone: Node) -> Phase:
     replica = replica_of(alone)
     async with Steps() as steps, Flushes(alone.space("main")) as flushes:
         await asyncio.sleep(0.1)
-        replica.perform(tend(replica.state, lead=True, is_awaited=lambda actor: True, counted=()))
+        replica.perform(clean_up(replica.state, lead=True, is_awaited=lambda actor: True, counted=()))
         while replica.state.is_tended:  # noqa: ASYNC110 - no event reports it
             await asyncio.sleep(0.005)
         await asyncio.sleep(1.0)

@@ -76,7 +76,7 @@ class LogPositions:
     async def cut_of_namespace(
         self, namespace: str, notice: bytes, *, force: bool
     ) -> tuple[bytes, list[tuple[str, int]]]:
-        """See ``Cuts.of_namespace``. The members that will be inside first get a moment to fetch what others have."""
+        """See ``Cutoffs.of_namespace``. Members that will be inside first get a moment to fetch what others have."""
         context = self._context
         cuts = context.node._cuts()
         keys = [*self._trust.invitees]

@@ -289,7 +289,7 @@ class Admission:
 
     def positions(self, keys: Sequence[NodeId] | None, asker: NodeId) -> list[Position]:
         """Return how far this node has the logs of ``keys``, or with None, of all authors not invited to write."""
-        cuts = self._runtime.spaces.cuts
+        cuts = self._runtime.spaces.cutoffs
         return cuts.positions(cuts.authors() - self._writers() if keys is None else keys, asker)
 
     def _writers(self) -> set[NodeId]:
@@ -298,8 +298,8 @@ class Admission:
     def cut_of_namespace(
         self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
     ) -> tuple[bytes, list[tuple[str, int]]]:
-        """See ``Cuts.of_namespace``."""
-        return self._runtime.spaces.cuts.of_namespace(namespace, heard)
+        """See ``Cutoffs.of_namespace``."""
+        return self._runtime.spaces.cutoffs.of_namespace(namespace, heard)
 
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
         # A link closes when its control lane overflows, so the lane has to hold all statements at once.

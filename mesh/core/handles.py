@@ -12,7 +12,7 @@ from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from crdt.compat import Renamed
 from mesh.base.dangers import Danger
 from mesh.core.runtime import Runtime
-from mesh.state.cuts import Cuts
+from mesh.state.cutoffs import Cutoffs
 from mesh.state.replica.logs.rejected_writes import LostWrite
 from mesh.state.space import Space
 from mesh.state.store import Store
@@ -86,8 +86,8 @@ class SharedState:
         listed = set(listed_spaces(runtime))
         return [row for row in runtime.spaces.fetches.progress() if row["space"] in listed]
 
-    def _cuts(self) -> Cuts:
-        return self._running("node.spaces()").spaces.cuts
+    def _cuts(self) -> Cutoffs:
+        return self._running("node.spaces()").spaces.cutoffs
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""

@@ -5,8 +5,8 @@ A snapshot may be as large as the space, so it is only offered, and the peer req
 without the snapshot, and would be sent again after each interruption.
 
 A member of 0.5 gets the snapshot in parts instead: a first window, and the rest as it pulls them. The blocks that it
-lacks follow in a second transfer. A ``Whole`` is the content of one transfer, which is read part by part. Such a member
-also gets a snapshot in place of frames that it cannot read (``replica/joining/format_5.py``).
+lacks follow in a second transfer. A ``PieceReader`` is the content of one transfer, which is read part by part. Such a
+member also gets a snapshot in place of frames that it cannot read (``replica/joining/format_5.py``).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from mesh.core.snapshot_offers import Messages, SnapshotOffers
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol.effects import Event, Held, PushRefused, Served, Slot
 from mesh.protocol.members import MemberTable
-from mesh.state.disk.pieces import Whole
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.spaces import Spaces
 from mesh.transport.base import SECOND, Env, Lane, Link, StorageFault, Timer
 from mesh.transport.identity import NodeId
@@ -108,7 +108,7 @@ class Serving:
         queue.wanted[slot] = after
         self.go(peer)
 
-    def send_snapshot(self, peer: NodeId, stream: str, whole: Whole) -> None:
+    def send_snapshot(self, peer: NodeId, stream: str, whole: PieceReader) -> None:
         """Send a snapshot that answers no ``Want``. During another transfer it is dropped, and the peer retries."""
         queue = self._queues.setdefault(peer, _PeerQueue())
         if self._takes_offers(peer) and self._offers.has_capacity(peer) and len(queue.answers) < ANSWERS_MAX:
@@ -254,7 +254,7 @@ class Serving:
     def _replace_frames(self, peer: NodeId, queue: _PeerQueue, slot: Slot, after: int) -> None:
         """Send a snapshot in place of the frames that follow ``after``, and then the rest of the log."""
         logs = self._spaces.logs
-        whole: Whole | None
+        whole: PieceReader | None
         if self._members.is_up_to_date(peer):
             whole = logs.snapshot(slot.stream)
             replaced = logs.floor_of(slot)
@@ -271,7 +271,7 @@ class Serving:
             queue.wanted.setdefault(slot, after)
             self.go(peer)
 
-    def _begin(self, peer: NodeId, queue: _PeerQueue, slot: Slot, whole: Whole) -> None:
+    def _begin(self, peer: NodeId, queue: _PeerQueue, slot: Slot, whole: PieceReader) -> None:
         """Send the stream's snapshot in answer to a request for ``slot``, unless the peer was just sent it.
 
         A snapshot covers all logs of its stream, so requests for the other logs do not send it again. A second request
@@ -291,7 +291,7 @@ class Serving:
             self._start(peer, queue, slot.stream, whole)
         queue.snapshots[slot.stream] = mark, {slot: None}
 
-    def _start(self, peer: NodeId, queue: _PeerQueue, stream: str, whole: Whole) -> None:
+    def _start(self, peer: NodeId, queue: _PeerQueue, stream: str, whole: PieceReader) -> None:
         self._transfers += 1
         queue.sending = _OutgoingSnapshot(stream, self._transfers, whole)
         self._restart_timeout(peer, queue)
@@ -342,7 +342,7 @@ class _OutgoingSnapshot:
 
     __slots__ = ("_encoded", "_encoded_index", "allowed", "next", "number", "stream", "whole")
 
-    def __init__(self, stream: str, number: int, whole: Whole) -> None:
+    def __init__(self, stream: str, number: int, whole: PieceReader) -> None:
         self.stream = stream
         self.number = number
         self.whole = whole

@@ -11,7 +11,7 @@ from itertools import accumulate
 
 from mesh.base.messages import BLOCK_DATA_BYTES, OPEN_OFFERS_MAX, BlockData, BlockRequest, SnapshotOffer
 from mesh.base.wire import encode
-from mesh.state.disk.pieces import PIECE_BYTES, Whole
+from mesh.state.disk.pieces import PIECE_BYTES, PieceReader
 from mesh.state.replica.joining.chunks import Chunker
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, Env, StorageFault, Timer
@@ -30,7 +30,7 @@ Messages = Iterator[bytes | None]  # encoded messages; ``None`` asks for a turn 
 class Offer:
     """The snapshot ``whole`` of ``replica``, as one peer may fetch it."""
 
-    def __init__(self, replica: Replica | None, whole: Whole, now: int) -> None:
+    def __init__(self, replica: Replica | None, whole: PieceReader, now: int) -> None:
         self.replica = replica
         self.whole = whole
         self.chunks: Chunks = []
@@ -82,7 +82,7 @@ class SnapshotOffers:
     def is_open(self, peer: NodeId, stream: str) -> bool:
         return stream in self._offers.get(peer, ())
 
-    def open(self, peer: NodeId, stream: str, replica: Replica | None, whole: Whole) -> tuple[bytes, Messages]:
+    def open(self, peer: NodeId, stream: str, replica: Replica | None, whole: PieceReader) -> tuple[bytes, Messages]:
         """Offer ``whole``, or else the snapshot that ``peer`` has begun to fetch. Return its mark, and the message."""
         offer = self._offers.get(peer, {}).get(stream)
         if offer is not None and offer.is_open and (offer.is_used or offer.whole.mark == whole.mark):

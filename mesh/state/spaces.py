@@ -16,7 +16,7 @@ from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
-from mesh.state.cuts import Cuts
+from mesh.state.cutoffs import Cutoffs
 from mesh.state.detached import Detachment
 from mesh.state.disk.index_files import remove_old_indexes
 from mesh.state.disk.journal import nothing
@@ -69,7 +69,7 @@ class Spaces:
     the event loop. ``on_recount`` is called when the set of members that count may have changed.
     """
 
-    cuts: Cuts  # exists only in a mesh with invitations
+    cutoffs: Cutoffs  # exists only in a mesh with invitations
     fetches: Fetches
 
     def __init__(self, services: Services, on_recount: Callable[[], None] = nothing) -> None:
@@ -127,7 +127,7 @@ class Spaces:
             self._authorization = Authorization(
                 services, services.rights, generations, self.quorum.present, self._linked
             )
-            self.cuts = Cuts(
+            self.cutoffs = Cutoffs(
                 services, replicas, self.holders, self.quorum, generations, self._authorization, self._seal_all
             )
         self.reception = Reception(services, replicas, self._claim, self._is_elsewhere, self._authorization)
@@ -533,7 +533,7 @@ class Spaces:
                 fills_holes = salvage.is_filled_by(replica.state, snapshot)
                 self.repairs.on_answer(replica, peer, has_more=fills_holes)
                 is_ahead = fills_holes or not replica.doc.clock.dominates(snapshot.clock)
-                if is_ahead or replica.state.backup.doubted or self.comparisons.has_asked(replica, peer):
+                if is_ahead or replica.state.backup.disputed or self.comparisons.has_asked(replica, peer):
                     return replica
         return None
 

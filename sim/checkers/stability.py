@@ -47,9 +47,10 @@ def check_floors(world: World, space: str = "main") -> None:
 def _note_bridges(world: World, space: str) -> None:
     """Record in ``world.damage.bridged`` how far each log was compacted by a node that need not wait for the others.
 
-    A node with a corrupted record may compact its whole space to bridge the gap (``mesh.state.replica.repair.bridge``),
-    and its peers inherit that floor with the snapshot. A node that has lost its disk may compact its new log until it
-    meets another member. Processes that have ended or are paused count too, since they may have sent such a snapshot.
+    A node with a corrupted record may compact its whole space at once
+    (``mesh.state.replica.repair.forced_compaction``), and its peers inherit that floor with the snapshot. A node that
+    has lost its disk may compact its new log until it meets another member. Processes that have ended or are paused
+    count too, since they may have sent such a snapshot.
     """
     for node in world.nodes:
         lives = list(world.damage.ended_programs.get(node.name, ()))

@@ -15,7 +15,7 @@ from sim.scenarios.retired import TENDING, hear
 from sim.scenarios.rights import agree, invited
 from sim.world import World
 
-COLLECTIONS_MAX = 40  # a census that a restart interrupts is repeated after 8
+COLLECTIONS_MAX = 40  # a collection that a restart interrupts is repeated after 8
 
 
 @scenario(seeds=range(200))

@@ -40,7 +40,7 @@ def grant(world: World, member: SimNode, space: str, *, at: SimNode) -> bytes:
 
 
 def withdraw(world: World, member: SimNode, granted: bytes, *, at: SimNode) -> None:
-    cuts = at.inside.spaces.cuts
+    cuts = at.inside.spaces.cutoffs
     now_ms = round(world.now * 1000)
     publish(world, at, lambda: Withdrawal(granted, cuts.of_keys([member.node.id]), now_ms))
 

@@ -217,10 +217,10 @@ def test_a_block_must_be_what_its_snapshot_says_and_where():
     bomb = msgspec.msgpack.encode((["0"], b"\1", zlib.compress(msgspec.msgpack.encode([bytes(50 << 20)]))))
     with pytest.raises(InvalidBytes, match="malformed block"):
         paging.check_blocks({("m",): [first]}, doc.clock, lambda digest: bomb)
-    trunk = Document.load(honest.state, "observer")
-    paging.check_maps(trunk, honest.maps)
+    unpaged = Document.load(honest.state, "observer")
+    paging.check_maps(unpaged, honest.maps)
     places = [(), ("small",), ("m", "deeper"), ("$gossamer/m",), ("$gossamer.defaults",), ("x" * 600,)]
     for maps in [*({path: listed} for path in places), {("m",): []}, {("m",): [second, first]}]:
         with pytest.raises(InvalidBytes):
-            paging.check_maps(trunk, maps)
+            paging.check_maps(unpaged, maps)
     assert len(list(blocks_in(honest.maps))) == len(disk)

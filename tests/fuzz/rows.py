@@ -73,7 +73,7 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
     finally:
         paging.PAGED_MIN = paged_min
     maps = checkpoint.encode_maps(blocks.__getitem__, blocks.__setitem__)
-    assert checkpoint.trunk is not None and maps.keys() >= {TABLE, MARKS}
+    assert checkpoint.unpaged is not None and maps.keys() >= {TABLE, MARKS}
 
     written = len(log)
     for first, count in ((10, 1), (11, 3), (20, 6)):
@@ -83,7 +83,7 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
     # Each is given the first free sequence number, so that it applies without the others.
     seq = log[written].seq
     later = [_encode((1, "ann", seq, change.hlc, msgspec.Raw(change.item()))) for change in log[written:]]
-    return Snapshot("main", {}, checkpoint.trunk, maps=maps, blocks=blocks), tuple(later)
+    return Snapshot("main", {}, checkpoint.unpaged, maps=maps, blocks=blocks), tuple(later)
 
 
 def _document(replaced: dict[MapPath, tuple[Block, bytes]]) -> Document:

@@ -6,7 +6,7 @@ from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId, Origin
 
 
-class Allowance:
+class BufferBudget:
     """The free bytes of the reorder buffer. All spaces share them, since a member can invent any number of spaces."""
 
     __slots__ = ("left",)
@@ -24,7 +24,7 @@ class EarlyFrames:
 
     __slots__ = ("_allowance", "_blocked", "frames")
 
-    def __init__(self, allowance: Allowance) -> None:
+    def __init__(self, allowance: BufferBudget) -> None:
         self._allowance = allowance
         # Each frame with its sender, by origin and first sequence number.
         self.frames: dict[Origin, dict[int, tuple[SignedFrame, NodeId | None]]] = {}

@@ -4,13 +4,13 @@ The answer depends only on the signed statements, and not on a clock, so all mem
 
 1. A log is written under one right, which the first bytes of its id name. That is a grant, the right of every member
    to its own entries, or else the writer's role.
-2. When a right is withdrawn, its logs end at the cut in the withdrawal. If another grant covers the space and is dated
-   before the withdrawal, they end with that grant instead.
+2. When a right is withdrawn, its logs end at the cutoff in the withdrawal. If another grant covers the space and is
+   dated before the withdrawal, they end with that grant instead.
 3. A right that is granted again has a later date and new logs, so it revives no write.
 4. In a private namespace, a grant for spaces counts only together with a grant for the namespace. Such a log names
    both, and ends with either.
-5. When a namespace becomes private, its logs end at that statement's cut, unless their writer was inside, which
-   means that it had a grant for the namespace. The cut marks those grants, and the log ends with them.
+5. When a namespace becomes private, its logs end at that statement's cutoff, unless their writer was inside, which
+   means that it had a grant for the namespace. The cutoff lists those grants, and the log ends with them.
 
 A cutoff is a set of log positions, signed by an administrator (``mesh/trust/cutoff.py``). A member's own entries are
 the keys that describe it in the mesh's internal spaces, such as its groups. Even a reader may write those.
@@ -90,8 +90,8 @@ class WriteRights:
         title, _ = read_stream(stream)
         if origin.log.startswith(OWN_ENTRIES):
             return UNLIMITED if title in _IS_OWN and key in trust.invitees else 0
-        # ``public`` is the limit that the log would have in a public namespace. ``private`` applies the cuts at which
-        # its namespace became private.
+        # ``public`` is the limit that the log would have in a public namespace. ``private`` applies the cutoffs at
+        # which its namespace became private.
         privacy = trust.privacy_cutoffs.get(namespace_of_space(title) or "", [])
         if rights := self.grants_of(origin):
             if not _covers(rights, title):
@@ -113,22 +113,22 @@ class WriteRights:
         title, _ = read_stream(stream)
         namespace = namespace_of_space(title) or ""
         privacy = self.trust.privacy_cutoffs.get(namespace, [])
-        marked = [right for right in rights if position(privacy, *_mark(namespace, origin.node, right))]
+        marked = [right for right in rights if position(privacy, *_grant_slot(namespace, origin.node, right))]
         inside = (choice for choice in _choices(marked) if _is_inside(choice) and _covers(choice, title))
         return max((self._limit_of_grants(choice, stream, origin, privacy) for choice in inside), default=0)
 
-    def marks(self, namespace: str) -> list[Position]:
-        """Return the entries by which the cut of a ``Privacy`` records the present grants of the nodes inside.
+    def grant_entries(self, namespace: str) -> list[Position]:
+        """Return the entries by which the cutoff of a ``Privacy`` records the present grants of the nodes inside.
 
         That statement has no date, so dates cannot show which grants were valid when it was signed. Each such grant is
-        therefore listed in the cut as if it were a log, at position 1.
+        therefore listed in the cutoff as if it were a log, at position 1.
         """
         marks = []
         for key, invitee in self.trust.invitees.items():
             unwithdrawn = (right for right in self.trust.grants(key) if not right.cutoffs)
             valid = [right for right in unwithdrawn if right.grant.kind in ("space", "namespace")]
             if not invitee.is_client and any(right.grant.covers("namespace", namespace, "read") for right in valid):
-                marks += [(*_mark(namespace, key, right), 1) for right in valid]
+                marks += [(*_grant_slot(namespace, key, right), 1) for right in valid]
         return marks
 
     def _limit_of_grants(self, rights: Sequence[Right], stream: str, origin: Origin, privacy: Sequence[bytes]) -> int:
@@ -205,7 +205,7 @@ class WriteRights:
         return self.trust.allows(key, "space", title, "write", namespace_of_space(title))
 
     def may_have_written(self, key: NodeId, title: str) -> bool:
-        """Whether a cut of ``key`` has to include this space."""
+        """Whether a cutoff of ``key`` has to include this space."""
         namespace = namespace_of_space(title)
         return self.vouches(key, title) or self.trust.was_granted(key, "space", title, "write", namespace)
 
@@ -218,7 +218,7 @@ class WriteRights:
             return None
         return space_need(title, "read").denial(key, self.trust.invitee(key), self.trust)
 
-    def is_judged(self, key: NodeId) -> bool:
+    def knows_rights(self, key: NodeId) -> bool:
         """Whether the rights of ``key`` are known.
 
         If its statements may only be missing here, no more of its writes are accepted, but none are undone.
@@ -248,8 +248,8 @@ def _prefix(rights: Sequence[Right]) -> bytes:
     return (rights[0].id if len(rights) == 1 else fingerprint(*(right.id for right in rights)))[:GRANT_BYTES]
 
 
-def _mark(namespace: str, key: NodeId, right: Right) -> tuple[str, Origin]:
-    """Return the slot that stands for a grant in a cut. It has no slash, so it names no stream in the namespace."""
+def _grant_slot(namespace: str, key: NodeId, right: Right) -> tuple[str, Origin]:
+    """Return the slot that stands for a grant in a cutoff. It has no slash, so it names no stream in the namespace."""
     return namespace, Origin.of(key, right.id[:LOG_BYTES])
 
 

@@ -15,10 +15,10 @@ from mesh.protocol.joining import Joining
 from mesh.protocol.members import MemberTable
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records, visitors
-from mesh.state.base.early_frames import Allowance
+from mesh.state.base.early_frames import BufferBudget
 from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
-from mesh.state.disk.pieces import Whole
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.disk.sweeper import Sweeper
 from mesh.state.disk.volume import disk_space
@@ -37,7 +37,7 @@ class Network:
     table: MemberTable
     post: Callable[[NodeId, LinkMessage], None]  # to any member; it may be lost
     push: Callable[[NodeId, bytes], bool]  # sends a new frame, and returns False if it may not arrive
-    send_snapshot: Callable[[NodeId, str, Whole], None]  # sends it unrequested; it may be lost
+    send_snapshot: Callable[[NodeId, str, PieceReader], None]  # sends it unrequested; it may be lost
     arriving: Callable[[], list[NodeId]]  # the members whose frames or snapshot are received and not applied yet
     withhold: Callable[[str], None]  # removes this stream from the overlay
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
@@ -76,7 +76,7 @@ class Services:
     visitor_numbers: Iterator[int] = field(init=False)  # for the ids of this node's logs; empty if it has a disk
     journal: Journal = field(init=False)
     sweeper: Sweeper = field(init=False)
-    early: Allowance = field(init=False)  # the memory for early frames, of all spaces together
+    early: BufferBudget = field(init=False)  # the memory for early frames, of all spaces together
     cache: BlockCache = field(init=False)  # shared by all spaces
     damaged_blocks: set[bytes] = field(init=False)  # the keys of their records
 
@@ -89,7 +89,7 @@ class Services:
         self.visitor_numbers = iter(range(0 if self.has_disk else visitors.LOGS_MAX))
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
-        self.early = Allowance(self.config.pending_frames_bytes_max)
+        self.early = BufferBudget(self.config.pending_frames_bytes_max)
         self.cache = BlockCache(self.config.cache_bytes_max)
         self.damaged_blocks = {key for table, key in self.storage.damaged() if table == records.BLOCKS}
 

@@ -74,7 +74,7 @@ def strays(disk: Records, table: str, key: bytes, current: list[KeyRange]) -> li
     return found
 
 
-class Whole:
+class PieceReader:
     """A stored value that a sender reads piece by piece.
 
     Without ``read``, ``head`` is the value itself. With ``read``, the last 4 bytes of ``head`` are the number of
@@ -101,7 +101,7 @@ class Whole:
         """Return one piece, or ``None`` if it cannot be read."""
         return self._read(number)
 
-    def closing_with(self, on_close: Callable[[], None]) -> Whole:
+    def closing_with(self, on_close: Callable[[], None]) -> PieceReader:
         """Add a callback for ``close``, and return this object."""
         self._on_close.append(on_close)
         return self

@@ -283,7 +283,7 @@ class SqliteStorage:
             return UncheckedDamage(f"{self._path} is corrupt ({error}); restart the node, which saves what is intact")
         return StorageFault(f"cannot {act} {self._path}: {error}; nothing was written. Check space and permissions")
 
-    def _check_place(self) -> None:
+    def _check_same_files(self) -> None:
         """Raise ``StorageFault`` unless what is written now will be found by the next start."""
         for path, identity in self._files.items():
             try:
@@ -355,7 +355,7 @@ class SqliteStorage:
                 self._insert(table, [(key, value) for name, key, value in puts if name == table])
             if check_space is not None:
                 check_space()
-            self._check_place()
+            self._check_same_files()
             if self._format != FORMAT:
                 write_format(self._path.parent)
                 self._format = FORMAT

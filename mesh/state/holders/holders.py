@@ -279,12 +279,12 @@ class Holders:
 
     # -- clean-up ----------------------------------------------------------------------------------------------------
 
-    def census(self, stream: str) -> tuple[bool, list[NodeId]] | None:
+    def gc_roles(self, stream: str) -> tuple[bool, list[NodeId]] | None:
         """Return whether this node leads the garbage collection of a partial space, and who has to answer."""
         holding = self.holdings.get(stream)
         return None if holding is None else (holding.keepers[:1] == [self._me], holding.listed())
 
-    def tend(self) -> None:
+    def clean_up(self) -> None:
         """Retire the logs of former holders, or garbage collection would wait for them. Delete outdated entries."""
         for stream, holding in self.holdings.items():
             replica = holding.replica
@@ -346,7 +346,7 @@ class Holders:
                 return False
             if not network.joining.may_be_alone and self.misses_insiders(replica.name):
                 return False
-            if self._announcers(replica.name) or self._is_cut_short(replica.name) or repairs.suppliers(replica):
+            if self._announcers(replica.name) or self._is_interrupted(replica.name) or repairs.suppliers(replica):
                 return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
@@ -358,7 +358,7 @@ class Holders:
         holding = self.holdings.get(replica.name)
         works_offline = holding is None and self._services.has_disk and network.joining.may_be_alone
         announcers = self._announcers(replica.name) or repairs.suppliers(replica)
-        is_awaited = announcers or self._is_cut_short(replica.name)
+        is_awaited = announcers or self._is_interrupted(replica.name)
         if works_offline and network.joining.state == "unreached" and not is_awaited:
             return
         missing = announcers if holding is None else holding.awaited() or announcers
@@ -388,9 +388,9 @@ class Holders:
     def has_only_part(self, stream: str) -> bool:
         """Whether a part of the first fetch has arrived, and ``ready`` would wait for the rest."""
         is_unfinished = self._services.network.is_unfinished(stream)
-        return is_unfinished and (self._is_cut_short(stream) or bool(self._announcers(stream)))
+        return is_unfinished and (self._is_interrupted(stream) or bool(self._announcers(stream)))
 
-    def _is_cut_short(self, stream: str) -> bool:
+    def _is_interrupted(self, stream: str) -> bool:
         """Whether an earlier run has fetched only a part, and no member is reachable to announce the rest.
 
         The blocks of an unfinished join show that more exists, even if the reachable members lack it too.

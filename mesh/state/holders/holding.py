@@ -432,7 +432,7 @@ class Holding:
 
     def on_compare(self, peer: NodeId, compare: Compare) -> None:
         base = self.replica.state.base
-        may_need_peer = bool(base.holes) and peer not in base.lacking_alike  # its copy may have the data that is corrupt here
+        may_need_peer = bool(base.holes) and peer not in base.lacking_alike  # it may have the data that was lost here
         is_keeper = self.is_keeper and not self.is_leaving and not may_need_peer
         self.exchange.answer(peer, compare, is_keeper=is_keeper, is_complete=self._is_complete)
         if self.exchange.is_busy:

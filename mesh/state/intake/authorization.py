@@ -18,7 +18,7 @@ from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
 from mesh.trust.notice import Notice
 
-HELD_BACK_NS = 15 * SECOND  # guess: by then a command has signed its cut, and the statement has arrived
+HELD_BACK_NS = 15 * SECOND  # guess: by then a command has signed its cutoff, and the statement has arrived
 NOTICES_MAX = 1024  # remembered, so that none counts twice; beyond that the oldest is forgotten
 REPORTED_EVERY_NS = 60 * SECOND  # for each author
 
@@ -49,9 +49,9 @@ class Authorization:
         self._reported: dict[NodeId, int] = {}  # when each writer may be reported again
 
     def hold_back(self, notice: Notice, ago_ns: int) -> None:
-        """Accept no more of the logs in ``notice`` for a while, because a cut that ends them is being signed.
+        """Accept no more of the logs in ``notice`` for a while, because a cutoff that ends them is being signed.
 
-        This keeps writes beyond the cut from being confirmed by all members, or compacted, before the statement
+        This keeps writes beyond the cutoff from being confirmed by all members, or compacted, before the statement
         arrives. The pause ends ``HELD_BACK_NS - ago_ns`` from now. A repeated notice does not extend it.
         """
         if notice not in self._notices:

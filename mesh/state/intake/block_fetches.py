@@ -42,7 +42,7 @@ REQUESTS_AHEAD = 2  # per fetch, so that the link is busy while the next request
 REQUEST_NS = 3 * SECOND // 2  # the time that an answer should take; guess: well above the round trip of a mobile link
 REQUEST_BYTES_MAX = 1 << 20
 UNSAVED_BYTES_MAX = 1 << 20  # per fetch; beyond that it requests no more, so that a slow disk sets the pace
-STILL_NS = 20 * SECOND  # a transfer ends if its peer sends nothing for this time
+STALL_NS = 20 * SECOND  # a transfer ends if its peer sends nothing for this time
 FULL_PAUSE_NS = 60 * SECOND  # after a fetch has filled the volume, which makes the node read-only for a moment
 KEPT_NS = 6 * 3600 * SECOND  # guess: the running time for which blocks wait for the next attempt of their join
 SHOWN_NS = 300 * SECOND  # how long an interrupted join is listed in ``progress``, unless it is the first one
@@ -234,12 +234,12 @@ class Fetches:
 
     def _set_timer(self) -> None:
         if self._timer is None and self._fetches:
-            self._timer = self._env.call_at(self._env.mono() + STILL_NS // 2, self._end_stalled)
+            self._timer = self._env.call_at(self._env.mono() + STALL_NS // 2, self._end_stalled)
 
     def _end_stalled(self) -> None:
         self._timer = None
         for fetch in list(self._fetches.values()):
-            if fetch.requests and self._env.mono() - fetch.heard_ns >= STILL_NS:
+            if fetch.requests and self._env.mono() - fetch.heard_ns >= STALL_NS:
                 self.interrupt(fetch)
                 self._services.emit(Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1))
         self._set_timer()
@@ -267,8 +267,8 @@ class Fetches:
                 blocks.on_found(found)
                 self._request_missing(fetch, kind, base_bytes)
 
-        if doubtful := blocks.doubtful_among(sizes):
-            self._env.offload(partial(blocks.search, doubtful), on_searched, Thread.LONG)
+        if maybe_stored := blocks.maybe_stored_among(sizes):
+            self._env.offload(partial(blocks.search, maybe_stored), on_searched, Thread.LONG)
         else:
             self._request_missing(fetch, kind, base_bytes)
 

@@ -14,8 +14,8 @@ from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.spool import Bytes, Spool
 
-STILL_NS = 20 * SECOND  # a transfer without progress for this time is abandoned, to free its memory
-RATE_BYTES_S = 64 << 10  # the lowest average rate of a transfer after its first ``STILL_NS``
+STALL_NS = 20 * SECOND  # a transfer without progress for this time is abandoned, to free its memory
+RATE_BYTES_S = 64 << 10  # the lowest average rate of a transfer after its first ``STALL_NS``
 TOGETHER_BYTES_MAX = 64 << 20  # the announced size of all concurrent transfers; a single one may be larger
 PAUSE_NS = 60 * SECOND  # how long a peer may begin no transfer after one was abandoned
 PAUSED_MAX = 1024  # peers whose pause is remembered
@@ -65,14 +65,14 @@ class SnapshotParts:
 
     def _set_timer(self) -> None:
         if self._timer is None and self._transfers:
-            self._timer = self._services.env.call_at(self._services.env.mono() + STILL_NS // 2, self._abandon_stalled)
+            self._timer = self._services.env.call_at(self._services.env.mono() + STALL_NS // 2, self._abandon_stalled)
 
     def _abandon_stalled(self) -> None:
         self._timer = None
         now = self._services.env.mono()
         for peer, transfer in list(self._transfers.items()):
-            late_s = (now - transfer.began - STILL_NS) / SECOND
-            if now - transfer.progress_ns >= STILL_NS or transfer.size < late_s * RATE_BYTES_S:
+            late_s = (now - transfer.began - STALL_NS) / SECOND
+            if now - transfer.progress_ns >= STALL_NS or transfer.size < late_s * RATE_BYTES_S:
                 del self._transfers[peer]
                 if len(self._paused) >= PAUSED_MAX:
                     del self._paused[next(iter(self._paused))]

@@ -22,7 +22,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.messages import Have, StateAsk, StateHash
 from mesh.protocol.facts import StateDiverged
 from mesh.state.base.services import Services
-from mesh.state.disk.pieces import Whole
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.replica.model.actions import Actions, Deciding
 from mesh.state.replica.model.log import UNKNOWN_HASH
 from mesh.state.replica.model.snapshot import Snapshot
@@ -226,7 +226,7 @@ class Comparisons:
             known.snapshot = yield from divergence.signed_state(replica.state)
             known.is_signing = False
         if known.snapshot is not None and self.allows(peer, replica.name):
-            self._services.network.send_snapshot(peer, replica.name, Whole(known.snapshot))
+            self._services.network.send_snapshot(peer, replica.name, PieceReader(known.snapshot))
 
     def has_asked(self, replica: Replica, peer: NodeId) -> bool:
         """Whether ``peer`` was asked for its state."""

@@ -20,7 +20,7 @@ from mesh.state.disk.lost_data import Losses, Place
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.compaction.base import sweep_blocks
 from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.repair import bridge, losses
+from mesh.state.replica.repair import forced_compaction, losses
 from mesh.state.replica.repair.losses import SpaceOnDisk
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import Storage, StorageFault, Thread
@@ -131,7 +131,7 @@ class Damage:
         places = [place for place, loss in self.losses.items() if loss.is_open and lost_data.is_one_record(place, loss)]
         for replica in self.replicas.values():
             if _is_in_document(replica.state, places):
-                replica.perform(bridge.on_damage(replica.state))
+                replica.perform(forced_compaction.on_damage(replica.state))
         if found := sum(place not in known and not losses.space_of(place) for place in places):
             self._services.emit(StateDamaged(found))
 
@@ -143,8 +143,8 @@ class Damage:
         for replica in self.replicas.values():
             state = replica.state
             is_salvaging = not state.base.is_free and state.base.blocks.has_damage(state.base.blocks.maps)
-            is_bridging = state.compaction.is_bridging
-            if state.is_stale or is_salvaging or is_bridging or state.incoming.sender is not None:
+            is_forced = state.compaction.is_forced
+            if state.is_stale or is_salvaging or is_forced or state.incoming.sender is not None:
                 return True
         return False
 

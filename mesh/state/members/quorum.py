@@ -35,7 +35,7 @@ LEVELS = ("one", "quorum", "all")  # for ``confirm``: one other member, a majori
 REMEMBERED_MAX = 4096  # members known only from disk or from reports; a dishonest member can invent any number
 STORE_EVERY_NS = 60 * SECOND  # how often the absences are stored
 REPORTED_MAX = 32  # absent members in one report that the receiver probably knows already
-# The flags in the first byte of a stored member, beside ``records.DURABLE``. ``MemberStanding`` explains them.
+# The flags in the first byte of a stored member, beside ``records.DURABLE``. ``MemberStatus`` explains them.
 MET = 2
 WAS_PARTED = 4
 LEFT_UNSEEN = 8
@@ -46,7 +46,7 @@ PRESENT = ("alive", "suspect")
 PARTED = "parted"
 
 
-class MemberStanding(Struct, frozen=True, gc=False):
+class MemberStatus(Struct, frozen=True, gc=False):
     """The state of one member, from which ``Quorum`` decides whether it counts."""
 
     node: NodeId
@@ -80,7 +80,7 @@ class Quorum:
         self._services = services
         self._is_retired = is_retired
         self._recount = recount  # called when a lease may have ended
-        self._members: dict[NodeId, MemberStanding] = {}
+        self._members: dict[NodeId, MemberStatus] = {}
         self._unheard: set[NodeId] = set()  # the subset that is not in the member table
         self._stored: dict[NodeId, StoredMember] = {}
         self.former = FormerDisks(is_retired)
@@ -110,7 +110,7 @@ class Quorum:
                 state = PARTED
             else:
                 state = "down"
-            self._members[node] = MemberStanding(
+            self._members[node] = MemberStatus(
                 node,
                 state,
                 durable=bool(bits & records.DURABLE),
@@ -124,13 +124,13 @@ class Quorum:
         self._has_older = None
         self._set_timer()
 
-    def members(self, standings: Iterable[tuple[NodeId, str, bool, int]]) -> list[NodeId]:
+    def members(self, statuses: Iterable[tuple[NodeId, str, bool, int]]) -> list[NodeId]:
         """Update the list from the whole member table, and return the members that have come online."""
         me = self._services.identity.id
         members = self._members
         came = []
         self._unheard = set(members)
-        for node, state, durable, since in standings:
+        for node, state, durable, since in statuses:
             if node != me:
                 self._unheard.discard(node)
                 held = members.pop(node, None)  # it is inserted again, so that the order follows the table
@@ -145,24 +145,24 @@ class Quorum:
                 # A member that goes from "down" straight to "left" has stopped while this node could not reach it.
                 was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
                 has_left_unseen = durable and state == "left" and was_unseen
-                members[node] = MemberStanding(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
+                members[node] = MemberStatus(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
         self._store()
         self._set_timer()
         return came
 
-    def _away_ns(self, standing: MemberStanding) -> int:
-        return 0 if _is_present(standing) else self._services.env.mono() - standing.since_ns
+    def _away_ns(self, status: MemberStatus) -> int:
+        return 0 if _is_present(status) else self._services.env.mono() - status.since_ns
 
-    def _lease_ns(self, standing: MemberStanding) -> int:
+    def _lease_ns(self, status: MemberStatus) -> int:
         config = self._services.config
-        return int((config.lease_s if standing.durable else min(config.lease_s, config.diskless_lease_s)) * SECOND)
+        return int((config.lease_s if status.durable else min(config.lease_s, config.diskless_lease_s)) * SECOND)
 
-    def _counts(self, standing: MemberStanding) -> bool:
-        if standing.state == "alive":
+    def _counts(self, status: MemberStatus) -> bool:
+        if status.state == "alive":
             return True
-        if standing.state in ("left", PARTED) or (not _is_present(standing) and self._is_retired(standing.node)):
+        if status.state in ("left", PARTED) or (not _is_present(status) and self._is_retired(status.node)):
             return False
-        return self._services.env.mono() - standing.since_ns <= self._lease_ns(standing)
+        return self._services.env.mono() - status.since_ns <= self._lease_ns(status)
 
     # -- on disk -----------------------------------------------------------------------------------------------------
 
@@ -172,17 +172,17 @@ class Quorum:
         A record is rewritten for a longer absence only if that has grown by at least ``least_s``.
         """
         unheard = [self._members[node] for node in sorted(self._unheard)]
-        unheard.sort(key=lambda standing: (self._may_forget(standing), -standing.since_ns))  # those to forget come last
-        for at, standing in enumerate(unheard):
-            if at >= REMEMBERED_MAX or self._may_forget(standing):
-                del self._members[standing.node]
-                self._unheard.remove(standing.node)
+        unheard.sort(key=lambda status: (self._may_forget(status), -status.since_ns))  # those to forget come last
+        for at, status in enumerate(unheard):
+            if at >= REMEMBERED_MAX or self._may_forget(status):
+                del self._members[status.node]
+                self._unheard.remove(status.node)
 
         puts: list[Put] = []
-        for node, standing in self._members.items():
-            if not standing.is_remembered:
+        for node, status in self._members.items():
+            if not status.is_remembered:
                 continue
-            new = self._to_store(standing)
+            new = self._to_store(status)
             old = self._stored.get(node)
             if (
                 old is None
@@ -209,40 +209,38 @@ class Quorum:
         if puts or deletes:
             self._services.journal.append(puts, deletes, saved=nothing)
 
-    def _to_store(self, standing: MemberStanding) -> StoredMember:
-        bits = records.DURABLE * standing.durable | MET * standing.met | WAS_PARTED * (standing.state == PARTED)
-        bits |= LEFT_UNSEEN * standing.has_left_unseen | NON_VOTER * (not standing.votes)
+    def _to_store(self, status: MemberStatus) -> StoredMember:
+        bits = records.DURABLE * status.durable | MET * status.met | WAS_PARTED * (status.state == PARTED)
+        bits |= LEFT_UNSEEN * status.has_left_unseen | NON_VOTER * (not status.votes)
         away_s = 0
-        if standing.state not in PRESENT:
+        if status.state not in PRESENT:
             # The absence is capped just above the lease, so an expired member causes no more writes.
-            away_s = min(self._away_ns(standing), self._lease_ns(standing) + SECOND) // SECOND
-        member = self._services.network.table.get(standing.node) if standing.durable else None
+            away_s = min(self._away_ns(status), self._lease_ns(status) + SECOND) // SECOND
+        member = self._services.network.table.get(status.node) if status.durable else None
         if member is not None:
             return StoredMember(bits, away_s, member.record.name)
-        old = self._stored.get(standing.node)
+        old = self._stored.get(status.node)
         return StoredMember(bits, away_s, "" if old is None else old.name)
 
-    def _may_forget(self, standing: MemberStanding) -> bool:
+    def _may_forget(self, status: MemberStatus) -> bool:
         """Whether a member that is not in the member table may be removed from memory and disk."""
         # An absent member may hold the keys of tasks. With ``alone=False`` this node counts it among those that decide
         # whether a key is unused, until it is retired. So it must be remembered beyond its lease.
-        may_hold_keys = standing.durable and standing.state != "left" and not self._is_retired(standing.node)
+        may_hold_keys = status.durable and status.state != "left" and not self._is_retired(status.node)
         if may_hold_keys and not self._services.network.joining.may_be_alone:
             return False
-        forget_ns = self._lease_ns(standing) + int(self._services.config.lease_s * SECOND)
-        return not standing.is_remembered or self._away_ns(standing) > forget_ns
+        forget_ns = self._lease_ns(status) + int(self._services.config.lease_s * SECOND)
+        return not status.is_remembered or self._away_ns(status) > forget_ns
 
     def _set_timer(self) -> None:
         """Set the timer for the end of the next lease, or sooner to store the absences."""
         now = self._services.env.mono()
-        away = [
-            standing for standing in self._members.values() if standing.state not in PRESENT and self._counts(standing)
-        ]
+        away = [status for status in self._members.values() if status.state not in PRESENT and self._counts(status)]
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if away and not self._is_closed:
-            ends = min(standing.since_ns + self._lease_ns(standing) for standing in away) + 1
+            ends = min(status.since_ns + self._lease_ns(status) for status in away) + 1
             call = UpkeepCall(self._on_timer).until(lambda: (ends - self._services.env.mono()) / SECOND)
             self._timer = self._services.env.call_at(min(ends, now + STORE_EVERY_NS), call)
 
@@ -273,18 +271,16 @@ class Quorum:
         unheard = []
         others = []
         recent_ns = self._services.env.mono() - int(self._services.config.diskless_lease_s * SECOND)
-        has_newcomer = any(
-            _is_present(standing) and standing.since_ns > recent_ns for standing in self._members.values()
-        )
-        for standing in self._members.values():
-            if standing.state == "down":
-                if standing.node in self._unheard and self._counts(standing):
-                    unheard.append(standing)
-                elif standing.durable or has_newcomer:
-                    others.append(standing)
-        others.sort(key=lambda standing: (0, standing.since_ns) if standing.durable else (1, -standing.since_ns))
+        has_newcomer = any(_is_present(status) and status.since_ns > recent_ns for status in self._members.values())
+        for status in self._members.values():
+            if status.state == "down":
+                if status.node in self._unheard and self._counts(status):
+                    unheard.append(status)
+                elif status.durable or has_newcomer:
+                    others.append(status)
+        others.sort(key=lambda status: (0, status.since_ns) if status.durable else (1, -status.since_ns))
         reported = [*unheard, *others[:REPORTED_MAX]][:most]
-        return [(bytes(standing.node), standing.durable, self._away_ns(standing) // SECOND) for standing in reported]
+        return [(bytes(status.node), status.durable, self._away_ns(status) // SECOND) for status in reported]
 
     def learn(
         self, absent: Iterable[tuple[bytes, bool, int]], non_voters: Iterable[bytes] = (), older: Iterable[bytes] = ()
@@ -303,9 +299,9 @@ class Quorum:
                     self._members[node] = structs.replace(held, since_ns=since)
                     is_news = True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
-                standing = MemberStanding(node, "down", durable, since, votes=key not in without_vote)
-                if self._counts(standing):
-                    self._members[node] = standing
+                status = MemberStatus(node, "down", durable, since, votes=key not in without_vote)
+                if self._counts(status):
+                    self._members[node] = status
                     is_news = True
                     self._unheard.add(node)
                     if key in older_keys:
@@ -318,25 +314,25 @@ class Quorum:
 
     def counted(self) -> list[NodeId]:
         """Return the other members that count."""
-        return [standing.node for standing in self._members.values() if self._counts(standing)]
+        return [status.node for status in self._members.values() if self._counts(status)]
 
     def counts(self, node: NodeId) -> bool:
         """Whether ``node`` is another member, and counts."""
-        standing = self._members.get(node)
-        return standing is not None and self._counts(standing)
+        status = self._members.get(node)
+        return status is not None and self._counts(status)
 
     def has_disk(self, node: NodeId) -> bool:
         """Whether ``node`` is another member, and has a data directory."""
-        standing = self._members.get(node)
-        return standing is not None and standing.durable
+        status = self._members.get(node)
+        return status is not None and status.durable
 
     def votes(self, node: NodeId) -> bool:
         """Whether ``node`` counts for majorities, as all do unless their ``keeper=False`` has taken effect."""
         member = self._services.network.table.get(node)
         if member is not None:
             return member.record.keeping != "no"
-        standing = self._members.get(node)
-        return standing is None or standing.votes
+        status = self._members.get(node)
+        return status is None or status.votes
 
     def is_older(self, node: NodeId) -> bool:
         """Whether ``node`` was last known with an earlier version of the protocol."""
@@ -417,8 +413,8 @@ class Quorum:
 
     def unheard(self) -> list[NodeId]:
         """Return the counted members with a disk that this node knows only from its disk or from reports."""
-        standings = (self._members[node] for node in sorted(self._unheard))
-        return [standing.node for standing in standings if standing.durable and self._counts(standing)]
+        statuses = (self._members[node] for node in sorted(self._unheard))
+        return [status.node for status in statuses if status.durable and self._counts(status)]
 
     def absences(self) -> dict[NodeId, float]:
         """Return for how many seconds the unretired members with a disk have been down, even past their lease."""
@@ -427,8 +423,8 @@ class Quorum:
 
     def state_age_s(self, node: NodeId) -> float | None:
         """Return for how many seconds another member has had its state. For "down", that includes earlier runs."""
-        standing = self._members.get(node)
-        return None if standing is None else (self._services.env.mono() - standing.since_ns) / SECOND
+        status = self._members.get(node)
+        return None if status is None else (self._services.env.mono() - status.since_ns) / SECOND
 
     def remembered_name(self, node: NodeId) -> str:
         """Return the last known name of a member with a disk, or else its short id."""
@@ -466,14 +462,14 @@ class Quorum:
 
         A member without a disk may return until its lease ends, unless it has left or ``is_replaced``.
         """
-        standing = self._members.get(node)
-        if _is_present(standing):
+        status = self._members.get(node)
+        if _is_present(status):
             return ""
         if self._is_retired(node):
             return "it was retired"
-        if standing is None or standing.durable or (self._counts(standing) and not is_replaced):
+        if status is None or status.durable or (self._counts(status) and not is_replaced):
             return ""
-        how = "left" if standing.state == "left" else f"has been down for {self._services.config.diskless_lease_s:g} s"
+        how = "left" if status.state == "left" else f"has been down for {self._services.config.diskless_lease_s:g} s"
         return f"it {how}, and keeps nothing on disk"
 
     def is_present(self, node: NodeId) -> bool:
@@ -499,5 +495,5 @@ def _record(node: NodeId, stored: StoredMember) -> tuple[StoredMember, Put]:
     return stored, (records.COUNTED, bytes(node), value)
 
 
-def _is_present(standing: MemberStanding | None) -> bool:
-    return standing is not None and standing.state in PRESENT
+def _is_present(status: MemberStatus | None) -> bool:
+    return status is not None and status.state in PRESENT

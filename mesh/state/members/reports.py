@@ -20,7 +20,7 @@ from mesh.base.messages import Durable, DurableAsk, Have
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum
-from mesh.state.replica.compaction.compactor import is_overdue, is_pressed
+from mesh.state.replica.compaction.compactor import is_overdue, is_urgent
 from mesh.state.replica.model.log import Log
 from mesh.state.replica.repair import salvage
 from mesh.state.replica.replica import Replica
@@ -86,9 +86,9 @@ class Reports:
         counted = self.counted(replica.name)
         # If this disk may be a restored backup, its writes may soon be withdrawn. Once compacted, they could not be
         # returned to the program one by one.
-        if not is_overdue(replica.state) or replica.state.backup.doubted:
+        if not is_overdue(replica.state) or replica.state.backup.disputed:
             return counted
-        online = () if is_pressed(replica.state) else filter(self._quorum.is_present, counted)
+        online = () if is_urgent(replica.state) else filter(self._quorum.is_present, counted)
         present = [node for node in online if (node, replica.name) not in self._stalled]
         rights = self._services.rights
         if rights is None:

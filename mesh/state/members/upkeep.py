@@ -29,8 +29,8 @@ STOP_COMPACTIONS_NS = 3 * SECOND  # the longest time that a stop waits for compa
 class PartialSpaces(Protocol):
     """The part of ``Holders`` that maintenance uses."""
 
-    def tend(self) -> None: ...
-    def census(self, stream: str) -> tuple[bool, list[NodeId]] | None: ...
+    def clean_up(self) -> None: ...
+    def gc_roles(self, stream: str) -> tuple[bool, list[NodeId]] | None: ...
 
 
 class Upkeep:
@@ -55,18 +55,18 @@ class Upkeep:
         self._writers = writers
         self._compaction_timer: Timer | None = None
         self._compaction_due_ns = 0  # what that timer was set for
-        self._tend_timer: Timer | None = None
+        self._clean_up_timer: Timer | None = None
 
     def open(self) -> None:
         self._reports.on_stalled = self.maybe_compact
         self._schedule_round()
 
     def close(self) -> None:
-        for timer in (self._compaction_timer, self._tend_timer):
+        for timer in (self._compaction_timer, self._clean_up_timer):
             if timer is not None:
                 timer.cancel()
 
-    def _tend(self) -> None:
+    def _clean_up(self) -> None:
         """Run one round of clean-up: close the logs that have ended, and collect garbage in all spaces."""
         self._schedule_round()  # comes first, so that an error below does not end all clean-up
         # A compaction may have been due while the disk or the base was busy, with no commit since. One that began
@@ -76,30 +76,30 @@ class Upkeep:
             self._on_compaction_time()
         self._decisions.apply_new()
         self._decisions.clear_retired()
-        self._holders.tend()
-        self._writers.tend()
-        mesh_census = (self._quorum.leads(), self._quorum.counted())
+        self._holders.clean_up()
+        self._writers.clean_up()
+        mesh_gc_roles = (self._quorum.leads(), self._quorum.counted())
         rights = self._services.rights
         for replica in self._replicas.values():
             state = replica.state
-            if replica.writer.open_transaction is not None or state.is_stale or state.is_tended:
+            if replica.writer.open_transaction is not None or state.is_stale or state.is_collecting:
                 continue
-            census = self._holders.census(replica.name)  # a partial space has its own leader and members
-            lead, counted = census or mesh_census
+            gc_roles = self._holders.gc_roles(replica.name)  # a partial space has its own leader and members
+            lead, counted = gc_roles or mesh_gc_roles
             is_awaited = partial(self._writers.is_awaited, replica)
             if rights is None:
-                replica.perform(retirement.tend(state, lead=lead, counted=counted, is_awaited=is_awaited))
+                replica.perform(retirement.clean_up(state, lead=lead, counted=counted, is_awaited=is_awaited))
             elif rights.writes(state.node, state.title):
                 writers = [node for node in counted if rights.writes(node, state.title)]
-                if census is None:
+                if gc_roles is None:
                     lead = self._quorum.leads(state.title)
-                replica.perform(retirement.tend(state, lead=lead, counted=writers, is_awaited=is_awaited))
+                replica.perform(retirement.clean_up(state, lead=lead, counted=writers, is_awaited=is_awaited))
             else:
-                replica.perform(retirement.tend_as_reader(state))
+                replica.perform(retirement.clean_up_as_reader(state))
 
     def _schedule_round(self) -> None:
         when = self._services.env.mono() + int(self._services.config.gc_interval_s * SECOND)
-        self._tend_timer = self._services.env.call_at(when, UpkeepCall(self._tend))
+        self._clean_up_timer = self._services.env.call_at(when, UpkeepCall(self._clean_up))
 
     def compact_all(self) -> None:
         """Schedule a compaction if any space is worth it. Call it when more frames may have become stable."""

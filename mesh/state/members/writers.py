@@ -65,7 +65,7 @@ class Writers:
             self._timer = env.call_at(env.mono() + CLOSE_AFTER_NS, self._on_left)
         self._left = left
 
-    def tend(self) -> None:
+    def clean_up(self) -> None:
         """Update the absences, and close any log that the responsible member has failed to close."""
         self._absences.update({log.slot.origin.node for _, log in self._absent_logs()})
         for replica in list(self._replicas.values()):

@@ -12,7 +12,7 @@ from mesh.base.sizes import show_size
 from mesh.protocol.effects import Slot
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
-from mesh.state.disk.pieces import Whole
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.replica.joining import offers
 from mesh.state.replica.logs import backup
 from mesh.state.replica.model.log import Log
@@ -57,7 +57,7 @@ class HeldLogs:
         """
         replica = self._replicas.get(slot.stream)
         log = self.log_of(slot)
-        if replica is not None and backup.is_base_doubted(replica.state):
+        if replica is not None and backup.is_base_disputed(replica.state):
             return []
         if replica is None or log is None:
             return None if after < self.floor_of(slot) else []
@@ -111,7 +111,7 @@ class HeldLogs:
         _, last = span_of(raw)
         return last
 
-    def snapshot(self, stream: str) -> Whole:
+    def snapshot(self, stream: str) -> PieceReader:
         """Return the signed base of ``stream``, which the caller must close.
 
         It is empty if this node may not vouch for the space. The peer then asks a writer.
@@ -120,11 +120,11 @@ class HeldLogs:
 
     def snapshot_of_format_5(
         self, stream: str, needed: Mapping[str, int], waiter: Hashable, on_ready: Callable[[], None]
-    ) -> Whole | None:
+    ) -> PieceReader | None:
         """Like ``snapshot``, for a member of 0.5. See ``Replica.snapshot_of_format_5``."""
         return self._snapshot(stream, lambda replica: replica.snapshot_of_format_5(needed, waiter, on_ready))
 
-    def _snapshot(self, stream: str, get: Callable[[Replica], T]) -> T | Whole:
+    def _snapshot(self, stream: str, get: Callable[[Replica], T]) -> T | PieceReader:
         replica = self._replicas.get(stream)
         try:
             if replica is not None and self._vouches(replica):
@@ -132,7 +132,7 @@ class HeldLogs:
                 return get(replica)
         except StorageFault:
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
-        return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
+        return PieceReader(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
 
     def check_size(self, replica: Replica) -> None:
         """Warn once when a snapshot outgrows what a member with this node's settings would accept."""
@@ -151,7 +151,7 @@ class HeldLogs:
                 how_to_set("state.snapshot_bytes_max"),
             )
 
-    def blocks(self, message: BlocksWant) -> Whole | None:
+    def blocks(self, message: BlocksWant) -> PieceReader | None:
         """Return the blocks for a member of 0.5, or ``None`` if the offer has expired. The caller must close them."""
         replica = self._replicas.get(message.stream)
         if replica is None:

@@ -218,7 +218,7 @@ class Indexes:
             self.discard()
             return
         if is_resumed and has_own_code(index.model):
-            self._doubt(index)
+            self._check_after_resume(index)
 
     def _lacks_space(self) -> bool:
         """Whether the volume is almost full. The mirror stops before the records do, since it can be derived again."""
@@ -248,10 +248,10 @@ class Indexes:
 
     # -- checking ------------------------------------------------------------------------------------------------------
 
-    def _doubt(self, index: Index) -> None:
+    def _check_after_resume(self, index: Index) -> None:
         """Check a stored index soon, since the model's own code may give other results in this run."""
         try:
-            index.doubt(self._state.doc)
+            index.spot_check(self._state.doc)
         except StorageFault:
             index.invalidate(None)
         index.begin_check()

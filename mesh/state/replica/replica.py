@@ -33,7 +33,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
-from mesh.state.disk.pieces import Whole, named
+from mesh.state.disk.pieces import PieceReader, named
 from mesh.state.replica.compaction import base, checkpoints, compactor, migration, pruning
 from mesh.state.replica.indexes import Indexes
 from mesh.state.replica.joining import format_5, offers, rebuilding
@@ -47,7 +47,7 @@ from mesh.state.replica.model.replay import Replay, changes_of, has_packed, miss
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import OfferedBase, SpaceState
 from mesh.state.replica.model.stored_blocks import BlockDamaged
-from mesh.state.replica.repair import bridge, losses
+from mesh.state.replica.repair import forced_compaction, losses
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writing.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, KeyRange, Put, Storage, StorageFault, Thread
@@ -147,7 +147,7 @@ class Replica:
         self.doc.guard = self.writer.check_writable
         if has_maps_to_convert(self.doc):
             # A base of an earlier release. The next compaction converts it, and a crash leaves one or the other.
-            state.base.trunk_size = 0
+            state.base.unpaged_size = 0
             checkpoints.take_at(state, compacted)
         replay = Replay(self.doc, state.dropped)
         self._unapplied = [*unapplied, *replay.run(chained, self._on_read)]
@@ -505,8 +505,8 @@ class Replica:
                 self.perform(rebuilding.follow(self.state, is_forced=is_forced))
             case do.ReviewRights():
                 self.perform(revocation.review(self.state))
-            case do.Bridge():
-                self.perform(bridge.on_damage(self.state))
+            case do.ForceCompaction():
+                self.perform(forced_compaction.on_damage(self.state))
             case do.OfferFrame(frame, sender):
                 self.offer(frame, sender)
             case do.Retry(origins):
@@ -561,7 +561,7 @@ class Replica:
         state = self.state
         is_long = compactor.is_worth(state, self.owner.count_holders(self.name), state.frames, state.bytes)
         is_wanted = (
-            is_long or compactor.is_pressed(state) or state.compaction.checkpoint is not None or pruning.is_worth(state)
+            is_long or compactor.is_urgent(state) or state.compaction.checkpoint is not None or pruning.is_worth(state)
         )
         return is_wanted and state.may_replace_base
 
@@ -584,7 +584,7 @@ class Replica:
         """Return when to look at this space again, in monotonic ns, or ``None`` if only a commit can change that."""
         if self.may_compact():
             # At the speed of a bulk load, the longer pause could let the log outgrow a small volume.
-            is_urgent = self.state.is_paged or compactor.is_pressed(self.state)
+            is_urgent = self.state.is_paged or compactor.is_urgent(self.state)
             return self._compacted_ns + (CHECKPOINT_EVERY_NS if is_urgent else COMPACTION_EVERY_NS)
         if compactor.lacks_estimate(self.state):
             return self._estimated_ns + COMPACTION_EVERY_NS
@@ -635,10 +635,10 @@ class Replica:
         except SpaceReadOnly:
             await self._end_of_undo()
             raise
-        is_pressed = compactor.is_pressed(self.state)
-        if is_pressed or (written >= BULK_BYTES and self.doc.has_paged_maps):
+        is_urgent = compactor.is_urgent(self.state)
+        if is_urgent or (written >= BULK_BYTES and self.doc.has_paged_maps):
             await self.services.env.sleep(POLL_S)  # lets the compaction begin
-            await self.end_of_compaction(self.services.env.mono() + (FULL_WAIT_NS if is_pressed else BULK_WAIT_NS))
+            await self.end_of_compaction(self.services.env.mono() + (FULL_WAIT_NS if is_urgent else BULK_WAIT_NS))
 
     async def _end_of_undo(self) -> None:
         """On a full volume, wait until the lost writes have left the document. Only then can the program delete."""
@@ -649,7 +649,7 @@ class Replica:
 
     # -- serving -----------------------------------------------------------------------------------------------------
 
-    def snapshot(self) -> Whole:
+    def snapshot(self) -> PieceReader:
         """Return the signed base, for a peer that lacks compacted frames. Raises ``StorageFault``.
 
         The caller must close the result. Until then its pieces stay on disk.
@@ -660,7 +660,7 @@ class Replica:
 
     def snapshot_of_format_5(
         self, needed: Mapping[str, int], waiter: Hashable, on_ready: Callable[[], None]
-    ) -> Whole | None:
+    ) -> PieceReader | None:
         """Like ``snapshot``, for a member of 0.5 that needs these positions of logs.
 
         Returns ``None`` if it has to be made first. ``on_ready`` is called if that succeeds.
@@ -677,41 +677,41 @@ class Replica:
             if origin in self.logs and stub.last > self.logs[origin].floor.seq:
                 self._on_send(self.logs[origin])
         offer = OfferedBase(bytes(made.raw[-SIGNATURE_BYTES:]), made.snapshot.maps, made.snapshot.blocks.__getitem__)
-        return self._offered(Whole(made.raw), offer)
+        return self._offered(PieceReader(made.raw), offer)
 
-    def _offered(self, whole: Whole, offer: OfferedBase) -> Whole:
+    def _offered(self, whole: PieceReader, offer: OfferedBase) -> PieceReader:
         """Keep the blocks of the snapshot ``whole`` for the peer that gets it."""
         if not offer.maps:
             return whole
         offers.begin(self.state, offer)
         return whole.closing_with(lambda: self.perform(offers.end(self.state, offer)))
 
-    def _stored_snapshot(self) -> Whole:
+    def _stored_snapshot(self) -> PieceReader:
         state = self.state
         if state.base.unsaved is not None:
-            return Whole(state.base.unsaved)
+            return PieceReader(state.base.unsaved)
         head = state.disk.get(records.BASE, state.key)
         if head is None:
             if state.has_floors:
-                self.perform(bridge.on_damage(self.state))
-            return Whole(Snapshot(self.name, {}, b"").seal(state.host.identity, state.host.mesh))
+                self.perform(forced_compaction.on_damage(self.state))
+            return PieceReader(Snapshot(self.name, {}, b"").seal(state.host.identity, state.host.mesh))
         ranges = named(records.BASE, state.key, head)
         if not ranges:
-            return Whole(head)
+            return PieceReader(head)
         ((table, name, _),) = ranges
         state.base.pins.update(ranges)
 
         def read(number: int) -> bytes | None:
             part = state.disk.get(table, name + number.to_bytes(4, "big"))
             if part is None:
-                self.perform(bridge.on_damage(self.state))
+                self.perform(forced_compaction.on_damage(self.state))
             return part
 
-        return Whole(head, read, lambda: self.perform(base.unpin_pieces(state, ranges)))
+        return PieceReader(head, read, lambda: self.perform(base.unpin_pieces(state, ranges)))
 
     def servable(self, log: Log) -> int:
         """Return how far ``log`` may be sent to peers. Own writes are sent only after they are on disk."""
-        if self.state.backup.doubted and log.slot.origin.node == self.state.node:
+        if self.state.backup.disputed and log.slot.origin.node == self.state.node:
             return log.floor.seq  # even a new own log may depend on writes that will be withdrawn
         return log.saved.seq if log is self.state.own else log.head.seq
 
@@ -729,18 +729,18 @@ class Replica:
     def frames_after(self, log: Log, after: int) -> Iterator[bytes]:
         """Yield the frames of ``log`` after ``after`` that may be sent, in order.
 
-        It stops at a frame that is damaged or signed under a former secret, and starts a compaction (``bridge.py``).
+        It stops at a frame that is damaged or signed under a former secret, and forces a compaction.
         """
         upto = self.servable(log)
         for raw in log.frames_after(self.services.storage, after, upto):
             if is_prefixed(raw):
-                self.perform(bridge.on_former_secret(self.state))
+                self.perform(forced_compaction.on_former_secret(self.state))
                 return
             after = span_of(raw)[1]
             self._on_send(log)
             yield raw
         if after < upto:
-            self.perform(bridge.on_damage(self.state))
+            self.perform(forced_compaction.on_damage(self.state))
 
     def _on_send(self, log: Log) -> None:
         if log.unchecked and (deletes := log.unchecked.on_send()):
@@ -760,7 +760,7 @@ class Replica:
         self.state.base.is_outdated = True
         self.state.frames = 0
         self.state.bytes = 0
-        self.state.backup.doubted.clear()
+        self.state.backup.disputed.clear()
         for log in self.logs.values():
             self.early.drop(log.slot.origin, since=0)
             log.unsaved.clear()

@@ -130,16 +130,16 @@ class Statements:
 
     async def run(self, request: Request, on_snapshot: Callable[[Sequence[str]], None] | None = None) -> SqlResult:
         """Run a statement. ``on_snapshot`` gets the keys of its tables, at the moment that the result shows."""
-        from crdt.tables.statement import Damaged
+        from crdt.tables.statement import MirrorDamaged
 
         try:
             return await self._run(request, on_snapshot)
-        except Damaged:
+        except MirrorDamaged:
             self._writer.check_home()
             self._indexes.discard()
         try:
             return await self._run(request, on_snapshot)
-        except Damaged as damage:
+        except MirrorDamaged as damage:
             raise StorageFault(f"new indexes of space {self._state.title!r} are damaged too: {damage}") from None
 
     async def _run(self, request: Request, on_snapshot: Callable[[Sequence[str]], None] | None) -> SqlResult:

@@ -17,7 +17,7 @@ from mesh.protocol.facts import Fact
 from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.state.base.services import Services
 from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.pieces import Whole
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.replica.logs import own_log
 from mesh.state.replica.logs.secret_change import belong
 from mesh.state.replica.model.actions import Actions
@@ -283,7 +283,7 @@ class Table:
         for raw in frames:
             self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, raw))
 
-    def send_snapshot(self, peer: Peer, to: NodeId, stream: str, snapshot: Whole) -> None:
+    def send_snapshot(self, peer: Peer, to: NodeId, stream: str, snapshot: PieceReader) -> None:
         try:
             whole = bytes(snapshot)
         except StorageFault:

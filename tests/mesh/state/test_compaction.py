@@ -154,12 +154,12 @@ def test_upkeep_outlives_a_bug_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
     a.space()
     calls = 0
 
-    def tend(state: object, **options: object) -> None:
+    def clean_up(state: object, **options: object) -> None:
         nonlocal calls
         calls += 1
         raise LookupError("a bug")
 
-    monkeypatch.setattr(retirement, "tend", tend)
+    monkeypatch.setattr(retirement, "clean_up", clean_up)
     for _ in range(3):
         with pytest.raises(LookupError):
             table.env.run_for(10.0)

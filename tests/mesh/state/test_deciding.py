@@ -12,7 +12,7 @@ from mesh.base.state_config import StateConfig
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.write_limits import WriteLimits
 from mesh.state.replica.compaction import base, compactor
-from mesh.state.replica.model.actions import Actions, Bridge, RunOnThread, Save, SaveWithRetry, Start, Sweep
+from mesh.state.replica.model.actions import Actions, ForceCompaction, RunOnThread, Save, SaveWithRetry, Start, Sweep
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import Base
 from mesh.state.replica.model.stored_blocks import StoredBlocks
@@ -135,7 +135,7 @@ def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
 def test_a_damaged_base_is_replaced_by_the_document() -> None:
     state = unplaced()
     actions, _ = making(state)
-    assert actions.send(None) == Bridge()
+    assert actions.send(None) == ForceCompaction()
     assert state.base.is_free
 
 

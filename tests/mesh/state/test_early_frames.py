@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.state.base.early_frames import Allowance, EarlyFrames
+from mesh.state.base.early_frames import BufferBudget, EarlyFrames
 from mesh.transport.frame import seal
 from mesh.transport.identity import Identity, Mesh
 
@@ -18,7 +18,7 @@ def test_all_spaces_share_one_bound_and_give_back_what_they_let_go() -> None:
         for number in range(5)
     ]  # fmt: skip
     size = len(frames[0].raw)
-    allowance = Allowance(3 * size)
+    allowance = BufferBudget(3 * size)
     spaces = [EarlyFrames(allowance) for _ in frames]
     assert [aside.put(frame, None) for aside, frame in zip(spaces, frames, strict=True)] == [True] * 3 + [False] * 2
     assert allowance.left == 0

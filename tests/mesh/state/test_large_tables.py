@@ -302,9 +302,9 @@ def test_a_crash_at_any_commit_of_the_migration_loses_nothing(commits, monkeypat
     require_no_spare_blocks(a.space())
 
 
-def test_a_large_trunk_is_compacted_by_a_replay(monkeypatch):
+def test_a_large_unpaged_part_is_compacted_by_a_replay(monkeypatch):
     monkeypatch.setattr("mesh.state.replica.compaction.compactor.REWRITTEN_MULTIPLE", 1000)  # so that none is put off
-    monkeypatch.setattr("mesh.state.replica.compaction.checkpoints.TRUNK_WEIGHT_MAX", 2)
+    monkeypatch.setattr("mesh.state.replica.compaction.checkpoints.UNPAGED_WEIGHT_MAX", 2)
     table = Table()
     a = Peer(table, "a", **COMPACTING)
     for round in range(4):

@@ -22,7 +22,7 @@ class Letter:
 
 
 @pytest.fixture(autouse=True)
-def small_trunks(monkeypatch):
+def small_unpaged_parts(monkeypatch):
     monkeypatch.setattr(WEIGHT_MAX, 200)
 
 

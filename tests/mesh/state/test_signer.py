@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.state_config import StateConfig
-from mesh.state.replica.writing.signer import Sealer
+from mesh.state.replica.writing.signer import FrameBatcher
 from tests.mesh.messaging.test_publisher import FakeEnv
 
 
@@ -22,7 +22,7 @@ def signed(pauses_us, **settings):
         frames.append(env.mono())
         delays.extend(env.mono() - int(item) for item in items)
 
-    sealer = Sealer(env, SimpleNamespace(is_behind=False), StateConfig(**settings), close)
+    sealer = FrameBatcher(env, SimpleNamespace(is_behind=False), StateConfig(**settings), close)
     for number, pause in enumerate(pauses_us):
         env.run_for(pause / 1e6)
         sealer.add(b"%d" % env.mono(), number, 1, 0)

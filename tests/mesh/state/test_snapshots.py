@@ -7,7 +7,7 @@ import pytest
 from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart, SnapshotPull
 from mesh.base.wire import decode
 from mesh.protocol.facts import Dropped
-from mesh.state.intake.snapshot_parts import STILL_NS
+from mesh.state.intake.snapshot_parts import STALL_NS
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import SECOND
 from mesh.transport.errors import PeerFault
@@ -98,9 +98,9 @@ def test_half_snapshots_hold_no_more_memory_than_one_whole_and_not_for_long(monk
             assert inside.transfers(a.spaces).parts.size <= 6 * CHUNK_BYTES_MAX
     assert Dropped("snapshots on their way", 1) in a.facts
     assert a.spaces.arriving() and not a.spaces.arriving()
-    table.env.run_for(0.4 * STILL_NS / SECOND)
+    table.env.run_for(0.4 * STALL_NS / SECOND)
     assert inside.transfers(a.spaces).parts
-    table.env.run_for(1.1 * STILL_NS / SECOND)
+    table.env.run_for(1.1 * STALL_NS / SECOND)
     assert not inside.transfers(a.spaces).parts
     inside.receive(a.spaces, b.id, SnapshotPart("main", 8, 0, 4, bytes(CHUNK_BYTES_MAX)))
     assert not inside.transfers(a.spaces).parts, "for a minute nothing is begun with who never ended"

@@ -303,7 +303,7 @@ def test_the_keys_of_the_administrator_and_of_a_node_are_replaced(world: World) 
         world.spawn(invite=unused, **through(b))
     (new,) = world.spawn(invite=world.invite("n2"))
     meet(world, a, b, new)
-    publish(a, world.admin.revoke(b.node.id, a.inside.trust, 0, a.inside.spaces.cuts.of_keys))
+    publish(a, world.admin.revoke(b.node.id, a.inside.trust, 0, a.inside.spaces.cutoffs.of_keys))
     world.run_for(2.0)
     assert linked(a, new) and not inside.links(b.node) and new.node.counter("n").value == 1
 
@@ -353,7 +353,7 @@ def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> 
         write_and_restart(node, nodes if node is nodes[0] else nodes[1:], invite=world.invite(node.name, role))
     meet(world, *nodes)
     connect(world, nodes[1], None, secret="ours")
-    publish(nodes[2], world.admin.sign(Closure(nodes[2].inside.spaces.cuts.of_keys(no_writers))))
+    publish(nodes[2], world.admin.sign(Closure(nodes[2].inside.spaces.cutoffs.of_keys(no_writers))))
     former.restart()
     former.node.counter("n").increment(1000)
     world.run_for(3.0)

@@ -230,7 +230,7 @@ def test_a_change_of_name_keeps_what_was_written_under_a_grant(world: World) -> 
     assert a.inside.trust.invitee(guest.node.id).name == "visitor" and counts(*nodes) == {2}
     with pytest.raises(AccessDenied, match="grant give visitor"):
         count(world, guest)
-    publish(world, a, lambda: Withdrawal(granted, a.inside.spaces.cuts.of_keys(a.inside.trust.keys("guest"))))
+    publish(world, a, lambda: Withdrawal(granted, a.inside.spaces.cutoffs.of_keys(a.inside.trust.keys("guest"))))
     agree(world, nodes)
     (log,) = map(Origin.parse, a.node.space().clock)
     assert counts(*nodes) == {2} and WriteRights(a.inside.trust, ignore).limit("main", log) == 2
@@ -367,7 +367,7 @@ def test_writes_from_the_time_of_the_secret_stay_when_their_author_becomes_a_rea
         each.stop()
         each.restart(invite=world.invite(each.name, role))
     agree(world, nodes)
-    publish(world, a, lambda: Closure(a.inside.spaces.cuts.of_keys([b.node.id])))
+    publish(world, a, lambda: Closure(a.inside.spaces.cutoffs.of_keys([b.node.id])))
     b.node.group("guests").join()
     with corrupt(world, b, "overstep"):
         count(world, b, 1, 1000)
@@ -384,7 +384,7 @@ def test_writes_after_the_end_of_the_secret_count_once_their_author_is_a_writer(
     a.restart(invite=world.invite(a.name))
     count(world, late)
     world.run_until(lambda: counts(a) == {1}, within=30.0)
-    publish(world, a, lambda: Closure(a.inside.spaces.cuts.of_keys([late.node.id])))
+    publish(world, a, lambda: Closure(a.inside.spaces.cutoffs.of_keys([late.node.id])))
     count(world, late, 1, 10)
     world.run_for(5.0)
     assert counts(a) == {1}

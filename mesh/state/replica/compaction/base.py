@@ -31,9 +31,9 @@ from mesh.state.disk.write_limits import COMMIT_BYTES
 from mesh.state.replica.compaction import deltas, pruning
 from mesh.state.replica.model.actions import (
     Actions,
-    Bridge,
     Deciding,
     Feed,
+    ForceCompaction,
     LogSaved,
     Pause,
     Rebuild,
@@ -68,7 +68,7 @@ class NewBase(NamedTuple):
     parts: Iterable[Put]  # the pieces of ``raw`` that are not on disk yet
     head: Put
     size: int  # without compression
-    trunk_size: int  # the size of the state without its large maps
+    unpaged_size: int  # the size of the state without its large maps
     lacking: Sequence[bytes] = ()  # the digests of the blocks that are not on disk yet
     blocks: Mapping[bytes, bytes] = {}  # these blocks, and perhaps others
     deltas: Mapping[bytes, Delta] = {}  # which are stored in place of some of them
@@ -86,7 +86,7 @@ def read(state: SpaceState) -> Snapshot | None:
         return None if state.has_floors else Snapshot(state.name, {}, b"")
     snapshot = Snapshot.parse(raw)
     state.base.size = max(len(raw), len(snapshot.state))
-    state.base.trunk_size = len(snapshot.state)
+    state.base.unpaged_size = len(snapshot.state)
     state.base.signature = bytes(raw[-SIGNATURE_BYTES:])
     return snapshot
 
@@ -182,7 +182,7 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None], staying: Maps =
     state.base.hold()
     try:
         new: NewBase | None = yield RunOnThread(partial(_build_and_seal, state, work, state.prunes))
-        squeezed = None if new is None else (yield from _squeeze(state, new, staying))
+        squeezed = None if new is None else (yield from _fit_in_one_commit(state, new, staying))
     except Exception as failure:
         state.base.is_held = False
         if isinstance(failure, BlockDamaged):
@@ -190,7 +190,7 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None], staying: Maps =
         raise
     if new is None:
         state.base.is_held = False
-        yield Bridge()
+        yield ForceCompaction()
         return None
     if squeezed is not None and not state.base.is_outdated:
         return squeezed
@@ -206,7 +206,7 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None], staying: Maps =
     return None
 
 
-def _squeeze(state: SpaceState, new: NewBase, staying: Maps = NO_MAPS) -> Deciding[NewBase | None]:
+def _fit_in_one_commit(state: SpaceState, new: NewBase, staying: Maps = NO_MAPS) -> Deciding[NewBase | None]:
     """Return ``new`` in a form that fits into one commit, if free space is low and there is such a form."""
     stored = state.base.blocks
     maps = new.snapshot.maps
@@ -268,8 +268,8 @@ def _seal(state: SpaceState, snapshot: Snapshot, prunes: bool) -> NewBase:
     if not all(digest in snapshot.blocks for digest in lacking):
         error = BlockDamaged if any(map(state.base.blocks.is_damaged, lacking)) else StorageFault
         raise error(f"a block of space {state.title!r} was damaged or removed while a snapshot was made")
-    trunk_size = len(snapshot.state)
-    return NewBase(snapshot.bare, raw, parts, head, max(len(raw), trunk_size), trunk_size, lacking, snapshot.blocks)
+    unpaged_size = len(snapshot.state)
+    return NewBase(snapshot.bare, raw, parts, head, max(len(raw), unpaged_size), unpaged_size, lacking, snapshot.blocks)
 
 
 def _unwritten(state: SpaceState, new: NewBase) -> Iterator[Put]:
@@ -321,7 +321,7 @@ def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -
     """
     state.base.is_outdated = True
     new = _seal(state, snapshot, state.prunes)
-    new = (yield from _squeeze(state, new)) or new  # without blocks, this does not wait
+    new = (yield from _fit_in_one_commit(state, new)) or new  # without blocks, this does not wait
     yield from _place(state, new, [*new.parts, new.head], is_joined)
 
 
@@ -362,10 +362,10 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     state.pruned = new.snapshot.pruned
     state.recount_size()
 
-    described_before = base.trunk_size, base.signature, base.blocks.maps
+    described_before = base.unpaged_size, base.signature, base.blocks.maps
     base.size = new.size
     base.unsaved = new.raw
-    base.trunk_size = new.trunk_size
+    base.unpaged_size = new.unpaged_size
     base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
     base.blocks.maps = new.snapshot.maps
     base.holes = new.snapshot.holes  # the document has the same gaps, so a failed commit need not restore them
@@ -388,7 +388,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         if base.unsaved is new.raw:  # otherwise a newer base contains this one, and its commit is retried
             base.unsaved = None
             base.pieces = pieces_before
-            base.trunk_size, base.signature, base.blocks.maps = described_before
+            base.unpaged_size, base.signature, base.blocks.maps = described_before
             state.pruned = pruned_before
             for log, kept in before.items():
                 log.floor, log.stub, log.frames, log.bytes = kept

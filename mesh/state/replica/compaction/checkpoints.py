@@ -18,9 +18,9 @@ from mesh.transport.base import StorageFault
 from mesh.transport.frame import SignedFrame, parse, parse_stub
 from mesh.transport.identity import Origin
 
-# A trunk up to these sizes is encoded on the loop, in about 30 ms. For a larger one, a thread replays the frames.
-TRUNK_BYTES_MAX = 512 << 10  # in the last base
-TRUNK_WEIGHT_MAX = 20_000  # visible elements in the live document
+# An unpaged part up to these sizes is encoded on the loop, in about 30 ms. Otherwise a thread replays the frames.
+UNPAGED_BYTES_MAX = 512 << 10  # in the last base
+UNPAGED_WEIGHT_MAX = 20_000  # visible elements in the live document
 
 
 def are_used(state: SpaceState) -> bool:
@@ -30,7 +30,7 @@ def are_used(state: SpaceState) -> bool:
     return state.compaction.checkpoint is not None or state.doc.has_paged_maps or has_large_maps(state.doc)
 
 
-def take(state: SpaceState, *, with_trunk: bool = False) -> Deciding[PendingCompaction | None]:
+def take(state: SpaceState, *, with_unpaged: bool = False) -> Deciding[PendingCompaction | None]:
     """Take a checkpoint for the next compaction. Returns ``None`` if the document does not match its logs now."""
     yield Seal()
     heads = {log.actor: log.head.seq for log in state.logs.values() if log.head.seq}
@@ -39,17 +39,19 @@ def take(state: SpaceState, *, with_trunk: bool = False) -> Deciding[PendingComp
     stubs = last_stubs(state)
     if stubs is None:
         return None
-    return take_at(state, Snapshot(state.name, stubs, b"").without(state.pruned), with_trunk=with_trunk)
+    return take_at(state, Snapshot(state.name, stubs, b"").without(state.pruned), with_unpaged=with_unpaged)
 
 
-def take_at(state: SpaceState, cut: Snapshot, *, with_trunk: bool = False) -> PendingCompaction:
+def take_at(state: SpaceState, cut: Snapshot, *, with_unpaged: bool = False) -> PendingCompaction:
     """Take a checkpoint of a document that is known to be at ``cut``.
 
-    The checkpoint includes the trunk if that is small, or if ``with_trunk`` is true. Without it, the compaction has to
-    read the frames from disk.
+    The checkpoint includes the unpaged part if that is small, or if ``with_unpaged`` is true. Without it, the
+    compaction has to read the frames from disk.
     """
-    weight_max = TRUNK_WEIGHT_MAX if state.base.trunk_size <= TRUNK_BYTES_MAX else -1
-    state.compaction.checkpoint = PendingCompaction(Checkpoint(state.doc, None if with_trunk else weight_max), cut.bare)
+    weight_max = UNPAGED_WEIGHT_MAX if state.base.unpaged_size <= UNPAGED_BYTES_MAX else -1
+    state.compaction.checkpoint = PendingCompaction(
+        Checkpoint(state.doc, None if with_unpaged else weight_max), cut.bare
+    )
     return state.compaction.checkpoint
 
 

@@ -76,7 +76,7 @@ def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
     return True
 
 
-def is_pressed(state: SpaceState) -> bool:
+def is_urgent(state: SpaceState) -> bool:
     """Whether the logs must be compacted at once, because longer ones might no longer fit beside their result."""
     compaction = state.compaction
     if abs(state.bytes - compaction.measured_at) >= MEASURE_EVERY_BYTES:
@@ -100,7 +100,7 @@ def estimate(state: SpaceState) -> None:
 def is_overdue(state: SpaceState) -> bool:
     """Whether a compaction would free too much, or the logs are too many, to wait for members that are absent."""
     freed = state.bytes + state.compaction.cost.freed
-    return freed >= state.config.absent_log_bytes_max or has_many_visitors(state) or is_pressed(state)
+    return freed >= state.config.absent_log_bytes_max or has_many_visitors(state) or is_urgent(state)
 
 
 def has_many_visitors(state: SpaceState) -> bool:
@@ -118,7 +118,7 @@ def compact_stable(state: SpaceState, cut: Mapping[Origin, Head], members: int) 
         fraction = (span.last - span.floor) / (log.head.seq - span.floor)
         frames += fraction * log.frames
         size += fraction * log.bytes
-    if is_pressed(state) or is_worth(state, members, int(2 * frames), int(2 * size)):
+    if is_urgent(state) or is_worth(state, members, int(2 * frames), int(2 * size)):
         yield from compact(state, spans)
 
 
@@ -142,7 +142,7 @@ def compact_checkpoint(state: SpaceState, pending: PendingCompaction) -> Actions
     spans = _spans_to(state, pending)
     unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
     work: Callable[[], Snapshot | None]
-    if pending.checkpoint.trunk is None:
+    if pending.checkpoint.unpaged is None:
         work = partial(replay, state, spans, sys.maxsize, dict(state.dropped), unchecked)
     else:
         holes = as_compacted(state.base.holes) if spans else state.base.holes

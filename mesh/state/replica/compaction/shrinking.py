@@ -24,7 +24,7 @@ def shrink(state: SpaceState) -> Actions:
     yield Start(base.expand_deltas(state))
     is_small = not state.is_paged and state.base.size + state.bytes < BYTES_MIN
     is_running = state.is_shrinking and not state.base.needs_free_space  # one that waits may need a successor
-    if is_small or is_running or state.backup.doubted or state.compaction.shrunk_at == _position(state):
+    if is_small or is_running or state.backup.disputed or state.compaction.shrunk_at == _position(state):
         return
     # Other writes than deletes would be lost, and each loss would outdate the compaction.
     state.is_shrinking = True
@@ -55,7 +55,7 @@ def _compact_whole(state: SpaceState) -> Deciding[bool]:
         return False
     state.compaction.shrunk_at = _position(state)
     signature = state.base.signature
-    pending = yield from checkpoints.take(state, with_trunk=True)
+    pending = yield from checkpoints.take(state, with_unpaged=True)
     if pending:
         yield from compactor.compact_checkpoint(state, pending)
     return state.base.signature != signature

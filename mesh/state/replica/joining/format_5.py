@@ -23,7 +23,7 @@ from crdt.core.blocks import Block, Read, Write
 from crdt.engine import conversion
 from crdt.engine.paging import blocks_in
 from mesh.state.replica.compaction import base, compactor
-from mesh.state.replica.model.actions import Actions, Bridge, Deciding, LogSaved, Pause, RunOnThread, Start
+from mesh.state.replica.model.actions import Actions, Deciding, ForceCompaction, LogSaved, Pause, RunOnThread, Start
 from mesh.state.replica.model.bundle import BundleWriter
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import ConvertedSnapshot, SpaceState
@@ -47,7 +47,7 @@ def _has_packed_frames(state: SpaceState) -> bool:
 def find(state: SpaceState, needed: Mapping[str, int]) -> ConvertedSnapshot | None:
     """Return the last snapshot that was made, if it may be sent and has the logs up to the ``needed`` positions."""
     made = state.base.converted
-    if made is None or state.backup.doubted:
+    if made is None or state.backup.disputed:
         return None
     made.is_used = True
     # A rebuild follows whenever writes are withdrawn, and the snapshot may contain them.
@@ -62,7 +62,7 @@ def _reaches(clock: Mapping[str, int], needed: Mapping[str, int]) -> bool:
 def make(state: SpaceState, needed: Mapping[str, int], waiter: Hashable, on_ready: Callable[[], None]) -> Actions:
     """Make a snapshot, unless that is under way, and then call ``on_ready``. If it fails, the member asks again."""
     stored = {**state.pruned, **{log.actor: max(log.floor.seq, log.saved.seq) for log in state.logs.values()}}
-    if state.backup.doubted or not _reaches(stored, needed):
+    if state.backup.disputed or not _reaches(stored, needed):
         return
     awaiting = state.base.awaiting_converted
     is_under_way = bool(awaiting)
@@ -132,7 +132,7 @@ def _apply_frames(state: SpaceState) -> Deciding[Snapshot | None]:
         return None
     if snapshot is None or not _reaches(snapshot.clock, {str(origin): span.last for origin, span in spans.items()}):
         if snapshot is None or state.disk.damaged():
-            yield Bridge()  # only the live document has what the damaged record contained
+            yield ForceCompaction()  # only the live document has what the damaged record contained
         return None
     return snapshot
 

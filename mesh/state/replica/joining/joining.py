@@ -26,10 +26,10 @@ from mesh.state.replica.joining.new_document import NewDocument, catch_up, notif
 from mesh.state.replica.logs import backup, forks, own_log, retirement
 from mesh.state.replica.model.actions import (
     Actions,
-    Bridge,
     Deciding,
     EmitDropped,
     Feed,
+    ForceCompaction,
     LogSaved,
     Notify,
     Pause,
@@ -112,7 +112,7 @@ def _find_grown(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Deciding
         if log.floor.seq < stub.last <= log.head.seq:
             held = log.frame_over(state.disk, stub.last)
             if held is None:  # the frame is damaged; compact it, and join the snapshot when it is sent again
-                yield Bridge()
+                yield ForceCompaction()
                 return None
             if held.digest != stub.digest:  # the snapshot has another history, which a join would mix with this one
                 yield from forks.on_conflict(state, log, stub, peer)
@@ -125,7 +125,7 @@ def _join_at_once(state: SpaceState, snapshot: Snapshot, peer: NodeId, grown: Gr
         yield Start(own_log.on_peer_head(state, origin, head.seq))
     old = base.read(state)  # before the document changes
     if old is None:
-        yield Bridge()  # repairs the base; the snapshot is fetched again
+        yield ForceCompaction()  # repairs the base; the snapshot is fetched again
         return
     watched = bool(state.watches)
     try:
@@ -224,7 +224,7 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
         yield from base.drop(state, made)
     elif any(new.replay.seqs.get(log.actor, 0) < log.head.seq for log in state.logs.values()):
         yield from base.drop(state, made)
-        yield Bridge()  # a frame was damaged after it was applied, so only the live document has its changes
+        yield ForceCompaction()  # a frame was damaged after it was applied, so only the live document has its changes
     else:
         for origin, head in grown.items():
             yield Start(own_log.on_peer_head(state, origin, head.seq))

@@ -10,7 +10,7 @@ from itertools import accumulate
 from crdt.core.blocks import Block, Read
 from crdt.engine.paging import Maps, blocks_in
 from mesh.state.disk import pieces
-from mesh.state.disk.pieces import Whole
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.replica.compaction import base
 from mesh.state.replica.model.actions import Actions, Pause
 from mesh.state.replica.model.state import OfferedBase, SpaceState
@@ -38,7 +38,9 @@ def select(maps: Maps, wanted: bytes) -> list[Block]:
     return [block for at, block in enumerate(blocks) if at >> 3 < len(wanted) and wanted[at >> 3] >> (at & 7) & 1]
 
 
-def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable[[Actions], None]) -> Whole | None:
+def blocks(
+    state: SpaceState, signature: bytes, wanted: bytes, perform: Callable[[Actions], None]
+) -> PieceReader | None:
     """Return the ``wanted`` blocks of the offer with ``signature``, concatenated.
 
     Returns ``None`` if the offer has expired, or if ``wanted`` selects no block.
@@ -54,7 +56,7 @@ def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable
     state.base.blocks.pin(maps)
     read = partial(_piece, selected, starts, offer.read)
     parts = (starts[-1] + pieces.PIECE_BYTES - 1) // pieces.PIECE_BYTES
-    return Whole(parts.to_bytes(4), read, lambda: perform(base.unpin_blocks(state, maps)), blocks_of=signature)
+    return PieceReader(parts.to_bytes(4), read, lambda: perform(base.unpin_blocks(state, maps)), blocks_of=signature)
 
 
 def _piece(blocks: list[Block], starts: list[int], read: Read, number: int) -> bytes:

@@ -21,11 +21,11 @@ from mesh.state.replica.logs.own_log import on_damaged
 from mesh.state.replica.logs.rejected_writes import report_stuck
 from mesh.state.replica.model.actions import (
     Actions,
-    Bridge,
     Deciding,
     EmitFact,
     EndFlushes,
     Feed,
+    ForceCompaction,
     OfferFrame,
     Pause,
     Retry,
@@ -113,7 +113,7 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
     replay = new.replay
     if new.is_base_lost:
         salvage.on_base_lost(state)
-        yield Bridge()
+        yield ForceCompaction()
     truncated = [log for log in state.logs.values() if replay.seqs.get(log.actor, 0) < log.head.seq]
     beyond = [frame for log in truncated for frame in log.frames_beyond(state.disk, replay.seqs.get(log.actor, 0))]
     if truncated and (damaged := len(state.disk.damaged())):

@@ -28,12 +28,12 @@ from mesh.transport.frame import SignedFrame, parse, parse_stub
 from mesh.transport.identity import NodeId
 
 ASK_AGAIN_NS = SECOND
-DOUBT_NS = 10 * SECOND  # the time for a peer to prove another history; an honest peer needs far less
+DISPUTE_NS = 10 * SECOND  # the time for a peer to prove another history; an honest peer needs far less
 OLDER_COPY = "this disk is an older copy, which was written to apart from the others"
 MAY_BE_HELD = "; the others have compacted this log, and may hold some of these writes: check the values first"
 
 
-def may_be_apart(state: SpaceState) -> bool:
+def may_have_diverged(state: SpaceState) -> bool:
     """Whether a member that has not reported yet may have more of an own log than this disk."""
     return state.backup.is_unheard and any(log.unchecked for log in state.logs.values())
 
@@ -52,11 +52,11 @@ def mark_unchecked(state: SpaceState, log: Log) -> None:
 def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeId) -> Actions:
     """Compare an unchecked own log with the report that ``peer`` has it up to ``seq``, with the hash ``head``.
 
-    If they differ, the log is doubted, and the peer is asked for its frames. The report alone withdraws nothing,
+    If they differ, the log is disputed, and the peer is asked for its frames. The report alone withdraws nothing,
     because a member may lie. Once a log is checked, a second history is treated as a fork.
     """
     state.backup.is_unheard = False
-    if not log.unchecked or log.fork or not is_ours_alone(state, log):
+    if not log.unchecked or log.fork or not may_withdraw(state, log):
         return
     compacted = _compacted(log)
     if seq <= log.floor.seq:
@@ -67,18 +67,18 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
         if seq >= log.unchecked.brought:
             yield from own_log.mark_checked(state, log)
         return
-    if log.slot.origin not in state.backup.doubted:
-        state.backup.doubted[log.slot.origin] = set()
+    if log.slot.origin not in state.backup.disputed:
+        state.backup.disputed[log.slot.origin] = set()
         state.base.is_outdated = True  # a compaction that is under way may have the disputed frames
-        yield Start(_expire_doubt(state, log))
-    if (compacted or seq <= log.saved.seq) and peer not in state.backup.doubted[log.slot.origin]:
-        state.backup.doubted[log.slot.origin].add(peer)
+        yield Start(_expire_dispute(state, log))
+    if (compacted or seq <= log.saved.seq) and peer not in state.backup.disputed[log.slot.origin]:
+        state.backup.disputed[log.slot.origin].add(peer)
         yield from _ask(state, log, peer, min(seq - 1, log.floor.seq))
 
 
 def _ask(state: SpaceState, log: Log, peer: NodeId, after: int) -> Actions:
     """Ask for the peer's frames until the dispute ends. It may have to compact first, and sends nothing meanwhile."""
-    while log.slot.origin in state.backup.doubted:
+    while log.slot.origin in state.backup.disputed:
         yield SendToPeer(peer, Want(state.name, log.slot.origin, after))
         yield Pause(ASK_AGAIN_NS)
 
@@ -107,15 +107,15 @@ def _is_history(state: SpaceState, log: Log, head: Head) -> bool:
     return following.first > head.seq  # ``head`` lies in a damaged gap, and not inside this frame
 
 
-def _expire_doubt(state: SpaceState, log: Log) -> Actions:
+def _expire_dispute(state: SpaceState, log: Log) -> Actions:
     """End the dispute if no peer proves another history in time, so that a liar cannot block this node's writes."""
-    yield Pause(DOUBT_NS)
-    if log.slot.origin in state.backup.doubted:
+    yield Pause(DISPUTE_NS)
+    if log.slot.origin in state.backup.disputed:
         yield from own_log.mark_checked(state, log)
         yield Feed(Held(log.slot, 0, log.head, None, 0))  # announces the frames that were withheld
 
 
-def is_ours_alone(state: SpaceState, log: Log) -> bool:
+def may_withdraw(state: SpaceState, log: Log) -> bool:
     """Whether this is an own log that may be withdrawn.
 
     A log that already has rejected writes is not withdrawn again. A further history of it is treated as a fork.
@@ -127,17 +127,17 @@ def _compacted(log: Log) -> CompactedFrames | None:
     return log.unchecked.compacted if log.unchecked else None
 
 
-def is_base_doubted(state: SpaceState) -> bool:
+def is_base_disputed(state: SpaceState) -> bool:
     """Whether the base may have writes of another history. A peer that joined it could not take them out again."""
     # A neighbour lists its logs before it asks for any. The holder of a partial space may ask first.
-    suspects = state.logs if state.backup.awaits_answer else state.backup.doubted
+    suspects = state.logs if state.backup.awaits_answer else state.backup.disputed
     return any(_compacted(state.logs[origin]) for origin in suspects)
 
 
 def contradicts_base(state: SpaceState, log: Log, frame: SignedFrame) -> bool:
     """Whether ``frame``, if genuine, proves that this node has compacted another history of its log than the mesh."""
     compacted = _compacted(log)
-    if compacted is None or log.slot.origin not in state.backup.doubted:
+    if compacted is None or log.slot.origin not in state.backup.disputed:
         return False
     if frame.last <= log.floor.seq:
         return compacted.excludes(Head(frame.last, frame.digest))
@@ -154,19 +154,19 @@ def _may_precede(state: SpaceState, log: Log, seq: int, stub: SignedFrame) -> bo
 
 
 def before_join(state: SpaceState, snapshot: Snapshot) -> Actions:
-    """Resolve the doubted logs that ``snapshot`` contains, before it is joined.
+    """Resolve the disputed logs that ``snapshot`` contains, before it is joined.
 
     The peer has compacted the frames that would show where the histories diverge. So everything that may have been
     written after the restore is withdrawn.
     """
-    for origin in list(state.backup.doubted):
+    for origin in list(state.backup.disputed):
         log = state.logs[origin]
         stub = snapshot.stubs.get(origin)
         if stub is not None and log.unchecked:
-            yield from _resolve_doubt(state, log, log.unchecked, stub)
+            yield from _resolve_dispute(state, log, log.unchecked, stub)
 
 
-def _resolve_doubt(state: SpaceState, log: Log, provenance: Provenance, stub: SignedFrame) -> Actions:
+def _resolve_dispute(state: SpaceState, log: Log, provenance: Provenance, stub: SignedFrame) -> Actions:
     if contradicts_base(state, log, stub):
         yield from start_over(state, log)
         return

@@ -47,7 +47,7 @@ def on_conflict(state: SpaceState, log: Log, frame: SignedFrame, peer: NodeId | 
     if backup.contradicts_base(state, log, frame):
         yield from backup.start_over(state, log)
     elif proof is not None and proof.has_one_predecessor:
-        if backup.is_ours_alone(state, log):
+        if backup.may_withdraw(state, log):
             yield from backup.withdraw(state, log, frame.first)
             yield OfferFrame(frame, peer)
         else:

@@ -87,7 +87,7 @@ def mark_checked(state: SpaceState, log: Log) -> Actions:
     if log.unchecked and (deletes := log.unchecked.on_checked()):
         yield Write([], deletes)
     log.unchecked = None
-    state.backup.doubted.pop(log.slot.origin, None)
+    state.backup.disputed.pop(log.slot.origin, None)
     if log.slot.origin in state.backup.apart:
         state.backup.apart.remove(log.slot.origin)
         yield Write([], [(records.APART, log.key, log.key + b"\0")])

@@ -86,7 +86,9 @@ def close(state: SpaceState, logs: Sequence[Log]) -> None:
             state.doc.retire(*(log.actor for log in logs[at : at + CLOSED_AT_ONCE]))
 
 
-def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_awaited: Callable[[str], bool]) -> Actions:
+def clean_up(
+    state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_awaited: Callable[[str], bool]
+) -> Actions:
     """Close this node's former logs, and take part in garbage collection, over many turns of the event loop.
 
     Every writer answers the requests of the leader. With ``lead``, this node makes these requests and purges.
@@ -96,7 +98,7 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_await
         known = {Origin.parse(actor).node for actor in answered}
         return all(node in known or is_closed(state, node) for node in counted)
 
-    state.is_tended = True
+    state.is_collecting = True
     try:
         if state.host.restore is None or state.host.restore.has_former_writes:
             retire(state, state.node)
@@ -108,16 +110,16 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_await
             state.doc.retire(*ended)  # else garbage collection would wait for their answers
         for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough, is_awaited=is_awaited):
             yield YieldTurn()
-            yield TransactionEnd("tend")
+            yield TransactionEnd("clean_up")
             if state.is_stale:
                 break
     except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault):
         pass  # the space is read-only, or a block cannot be read; the next round tries again
     finally:
-        state.is_tended = False
+        state.is_collecting = False
 
 
-def tend_as_reader(state: SpaceState) -> Actions:
+def clean_up_as_reader(state: SpaceState) -> Actions:
     """Handle closed logs of which this node has accepted too much. Unlike a writer, it cannot raise their ends.
 
     It truncates them, unless its own entries may depend on the excess. In that case it writes a change that does depend

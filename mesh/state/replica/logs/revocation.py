@@ -114,7 +114,7 @@ def start_over(state: SpaceState) -> Actions:
 def _end_of(state: SpaceState, log: Log) -> int:
     """Return the last sequence number of ``log`` that stays. Compacted operations stay even without a right."""
     assert state.rights is not None
-    if not state.rights.is_judged(log.slot.origin.node):
+    if not state.rights.knows_rights(log.slot.origin.node):
         return UNLIMITED
     return max(state.rights.limit(*log.slot), log.floor.seq)
 
@@ -153,7 +153,7 @@ def on_missing_cause(state: SpaceState, origin: Origin, seq: int) -> Actions:
     if (
         seq <= state.rights.limit(state.name, origin)
         or origin in state.revoked.awaited
-        or not state.rights.is_judged(origin.node)
+        or not state.rights.knows_rights(origin.node)
     ):
         return
     if len(state.logs) + len(state.revoked.awaited) < state.config.origins_max:

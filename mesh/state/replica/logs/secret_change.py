@@ -3,8 +3,8 @@
 Every signature covers the id of the mesh, which is derived from its name and its secret. So after a change of the
 secret, peers no longer accept the frames on this disk. Each of them gets a prefix with the id under which it was signed
 (``transport.frame``), and is never sent again. A peer that lacks it receives a snapshot, which this node signs under
-the new id (``bridge.py``). The logs keep their names, hash chains and rights. So members with the same frames still
-agree, whether or not they were online when the secret changed.
+the new id (``forced_compaction.py``). The logs keep their names, hash chains and rights. So members with the same
+frames still agree, whether or not they were online when the secret changed.
 
 The stubs in snapshots and in proofs of forks are sent with their prefixes, so a node can verify them without the former
 secret. Data of format 1 does not record the id. Its stubs are accepted on trust in the sender of the snapshot, and its

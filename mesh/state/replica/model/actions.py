@@ -121,8 +121,8 @@ class ReviewRights(NamedTuple):
     """Check all logs against the present rights of their writers (``revocation.py``)."""
 
 
-class Bridge(NamedTuple):
-    """Compact the live document, because a stored record is damaged or missing (``bridge.py``)."""
+class ForceCompaction(NamedTuple):
+    """Compact the live document, because a stored record is damaged or missing (``forced_compaction.py``)."""
 
 
 class OfferFrame(NamedTuple):
@@ -203,7 +203,7 @@ Action: TypeAlias = (
     | LogSaved
     | Rebuild
     | ReviewRights
-    | Bridge
+    | ForceCompaction
     | OfferFrame
     | Retry
     | Start

@@ -79,7 +79,7 @@ def unpack(raw: bytes) -> Evidence:
     return Evidence(raw[2:size], raw[size:])
 
 
-class Judge(Protocol):
+class ProofHandler(Protocol):
     """The component that owns the forked log, and so handles the proof: the spaces or the topics."""
 
     def is_proven(self, proof: Proof) -> bool:
@@ -92,7 +92,7 @@ class Judge(Protocol):
 def hear(
     peer: NodeId,
     message: Evidence,
-    judge: Callable[[Slot], Judge],
+    handler: Callable[[Slot], ProofHandler],
     *,
     mesh: Mesh,
     suite: Suite,
@@ -101,7 +101,7 @@ def hear(
     """Verify a proof that ``peer`` has sent, and pass it to the component that has the log."""
     try:
         proof = Proof.read(message)
-        owner = judge(proof.slot)
+        owner = handler(proof.slot)
         if not owner.is_proven(proof):
             proof.verify(mesh, suite)
             owner.on_proof(peer, proof)

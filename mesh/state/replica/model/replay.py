@@ -123,7 +123,7 @@ def compact_frames(
 ) -> Snapshot:
     """Return ``snapshot`` with all frames of ``logs`` whose dependencies are met. ``read`` reads its blocks.
 
-    It has no side effects. Its time grows with the trunk, so run it on a thread.
+    It has no side effects. Its time grows with the unpaged part, so run it on a thread.
     """
     document = snapshot.document("compaction", read)
     replay = Replay(document, forks)

@@ -11,7 +11,7 @@ Pruned logs (``pruning.py``) are the exception: they are in the clock, and have 
 state, which is then compressed. A stored snapshot of version 1 may have an unsigned stub for a pruned log instead.
 
 A state with paged maps (``crdt.engine.paging``) is the length of their lists of blocks (4 bytes), these lists, and then
-the trunk. The signature covers the blocks through their digests. They are stored and sent apart from the snapshot.
+the unpaged part. The signature covers the blocks through their digests. They are stored and sent separately.
 If damage has left holes in these maps (``crdt.engine.holes``), the state begins with their length and the holes.
 """
 
@@ -149,11 +149,11 @@ class Snapshot:
         return self.at(Checkpoint(doc), doc.pager.read, spool)
 
     def at(self, checkpoint: Checkpoint, read: Read, spool: Spools) -> Snapshot:
-        """Return a copy with the state of ``checkpoint``, which must include its trunk."""
-        assert checkpoint.trunk is not None
+        """Return a copy with the state of ``checkpoint``, which must include its unpaged part."""
+        assert checkpoint.unpaged is not None
         written = BundleWriter(spool())
         maps = checkpoint.encode_maps(read, written.write)
-        return replace(self, state=checkpoint.trunk, maps=maps, blocks=written.finish())
+        return replace(self, state=checkpoint.unpaged, maps=maps, blocks=written.finish())
 
     def finished(self) -> dict[str, int]:
         """Return the end of each visitor's log that is closed exactly at its end. Raises ``CrdtError``."""

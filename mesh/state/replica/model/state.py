@@ -93,7 +93,7 @@ class Base:
 
     def __init__(self, blocks: StoredBlocks) -> None:
         self.size = 0  # in bytes, without its blocks
-        self.trunk_size = 0
+        self.unpaged_size = 0
         self.signature = b""
         self.blocks = blocks
         self.holes: Holes = ()  # what the document lacks after damage, here or on another member (``salvage.py``)
@@ -143,7 +143,7 @@ class CompactionState:
         self.estimated_frames = 0  # the number of frames at that time
         self.log_bytes_max = sys.maxsize  # what the free space of the volume allows
         self.measured_at = 0  # the size of the logs when that was measured
-        self.is_bridging = False  # frames cannot be sent, and are about to be compacted (``bridge.py``)
+        self.is_forced = False  # frames cannot be sent, and are about to be compacted (``forced_compaction.py``)
         self.is_readable = False  # these frames are not damaged, but only signed under a former secret
         self.shrunk_at = 0  # the sum of the heads when ``shrinking.py`` last tried to free the volume
 
@@ -186,7 +186,7 @@ class BackupState:
     def __init__(self, disk: Storage, key: bytes) -> None:
         # Own logs of which a peer reports another history, with the peers that were asked for it. While there is
         # such a log, this node sends none of its own frames.
-        self.doubted: dict[Origin, set[NodeId]] = {}
+        self.disputed: dict[Origin, set[NodeId]] = {}
         # Former own logs that ended before any peer had agreed with them.
         self.apart = {origin for origin, _ in _scan_by_origin(disk, records.APART, key)}
         # If the records that name them are damaged, any own log may be one of them.
@@ -228,10 +228,10 @@ class SpaceState:
         "frames",
         "host",
         "incoming",
+        "is_collecting",
         "is_rebuilding",
         "is_shrinking",
         "is_stale",
-        "is_tended",
         "keeps_writes",
         "key",
         "load",
@@ -287,7 +287,7 @@ class SpaceState:
         self.fault: SpaceReadOnly | None = None  # why the space is read-only
         self.keeps_writes = False  # the unsaved writes are deletes, which wait on a full volume and are not undone
         self.is_shrinking = False  # only deletes are accepted while ``shrinking.py`` works
-        self.is_tended = False  # garbage is being collected, which writes even if the program has closed the space
+        self.is_collecting = False  # garbage is being collected, which writes even if the program has closed the space
 
         # A CRDT cannot undo an operation, so the document is rebuilt after a log was truncated (``rebuilding.py``).
         self.is_stale = False  # a rebuild is needed

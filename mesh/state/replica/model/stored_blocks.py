@@ -54,7 +54,7 @@ class StoredBlocks:
         self._get: Callable[[str, bytes], bytes | None] = lambda table, key: disk().get(table, key)  # for ``read``
         self._damaged = damaged  # the keys of damaged blocks, shared by all spaces of the node
         self._stored: set[bytes] = set()
-        self._doubtful: set[bytes] = set()  # spare blocks of the previous run, which may or may not be on disk
+        self._maybe_stored: set[bytes] = set()  # spare blocks of the previous run, which may or may not be on disk
         self._pins: list[Maps] = []  # blocks that are kept for a reader
         self.unsaved: dict[bytes, bytes] = {}  # blocks that are in use, and still wait in the journal
         self.deltas: dict[bytes, Delta] = {}  # by the digests of their blocks, which count as stored
@@ -76,7 +76,7 @@ class StoredBlocks:
         self.maps = maps
         self._stored = digests_in(maps)
         kept = self._listed(self._key + KEPT)
-        self._doubtful = (self._listed(self._key) | kept) - self._stored
+        self._maybe_stored = (self._listed(self._key) | kept) - self._stored
         if kept:
             self.kept["blocks"] = kept
         found = self._disk().scan(records.DELTAS, self._key, records.after_prefix(self._key))
@@ -93,12 +93,12 @@ class StoredBlocks:
     def keep_unlisted(self) -> None:
         """Delete none of the stored blocks. Their base is unreadable, and ``spare`` may name blocks of it."""
         self._stored.clear()
-        self._doubtful.clear()
+        self._maybe_stored.clear()
         self.deltas.clear()
 
     def add_spare(self, digests: Iterable[bytes]) -> None:
         """Let ``remove_unused`` delete these blocks, which are on disk."""
-        self._doubtful.update(set(digests) - self._stored)
+        self._maybe_stored.update(set(digests) - self._stored)
 
     def read(self, digest: bytes) -> bytes:
         """Return a block. It may be called on any thread. Raises ``StorageFault``."""
@@ -182,7 +182,7 @@ class StoredBlocks:
                 self.deltas[key[-DIGEST_BYTES:]] = decode_delta(raw)
             if table in (records.BLOCKS, records.DELTAS):
                 self._stored.add(key[-DIGEST_BYTES:])
-                self._doubtful.discard(key[-DIGEST_BYTES:])
+                self._maybe_stored.discard(key[-DIGEST_BYTES:])
                 self._damaged.discard(key)
 
     def on_queued(self, puts: Sequence[Put]) -> None:
@@ -192,7 +192,7 @@ class StoredBlocks:
 
     def spare_record(self, maps: Maps, coming: Iterable[bytes] = ()) -> list[Put]:
         """Return the record ``spare`` for a base with ``maps``, including the blocks ``coming`` of the next base."""
-        spare = (self._stored | self._doubtful).union(coming) - digests_in(maps)
+        spare = (self._stored | self._maybe_stored).union(coming) - digests_in(maps)
         # An empty list is written too, since the previous one names blocks that are in use now.
         return [(records.SPARE, self._key, b"".join(sorted(spare)))] if spare or maps else []
 
@@ -205,14 +205,14 @@ class StoredBlocks:
 
     def kept_record(self) -> Put:
         """Return the list of kept blocks. It includes those of earlier attempts that are not removed yet."""
-        listed = self._stored.union(self._doubtful, *self.kept.values()) - digests_in(self.maps)
+        listed = self._stored.union(self._maybe_stored, *self.kept.values()) - digests_in(self.maps)
         return records.SPARE, self._key + KEPT, b"".join(sorted(listed))
 
     def kept_range(self) -> KeyRange:
         return records.SPARE, self._key + KEPT, self._key + KEPT + b"\0"
 
-    def doubtful_among(self, digests: Iterable[bytes]) -> list[bytes]:
-        return [digest for digest in digests if digest in self._doubtful]
+    def maybe_stored_among(self, digests: Iterable[bytes]) -> list[bytes]:
+        return [digest for digest in digests if digest in self._maybe_stored]
 
     def search(self, digests: Iterable[bytes]) -> list[bytes]:
         """Return those of ``digests`` that are intact on disk. It reads them all, so call it away from the loop."""
@@ -220,7 +220,7 @@ class StoredBlocks:
 
     def on_found(self, digests: Sequence[bytes]) -> None:
         self._stored.update(digests)
-        self._doubtful.difference_update(digests)
+        self._maybe_stored.difference_update(digests)
 
     # -- removal -------------------------------------------------------------------------------------------------------
 
@@ -244,20 +244,20 @@ class StoredBlocks:
 
     def remove_unused(self, document_maps: Maps, count_max: int) -> list[KeyRange]:
         """Forget up to ``count_max`` blocks that are not needed, and return the ranges that remove them."""
-        if not self._stored and not self._doubtful and not self.deltas:
+        if not self._stored and not self._maybe_stored and not self.deltas:
             return []
         in_use = self.in_use(self.maps, document_maps)
         delta_ranges = self._key_ranges(records.DELTAS, self.deltas.keys() - in_use)
         self._stored.difference_update(self.deltas.keys() - in_use)
         self.deltas = {digest: delta for digest, delta in self.deltas.items() if digest in in_use}
-        unused = (self._stored | self._doubtful) - in_use - sources_of(self.deltas.values())
+        unused = (self._stored | self._maybe_stored) - in_use - sources_of(self.deltas.values())
         removed = sorted(unused)[:count_max]
         self._forget(removed)
         return [*delta_ranges, *self._key_ranges(records.BLOCKS, removed)]
 
     def _forget(self, digests: Collection[bytes]) -> None:
         self._stored.difference_update(digests)
-        self._doubtful.difference_update(digests)
+        self._maybe_stored.difference_update(digests)
         for digest in self.unsaved.keys() & digests:
             del self.unsaved[digest]
         self._damaged.difference_update([self._key + digest for digest in digests])
@@ -273,7 +273,7 @@ class StoredBlocks:
         others = [self.deltas[digest] for digest in self.deltas.keys() - digests]
         unused = sources_of(self.deltas.values()) - sources_of(others) - self.in_use(self.maps, document_maps)
         self._stored -= unused
-        self._doubtful |= unused
+        self._maybe_stored |= unused
         return [*self._key_ranges(records.DELTAS, digests), *self._key_ranges(records.BLOCKS, unused)]
 
     def end_expansion(self, deletes: Iterable[KeyRange]) -> None:

@@ -16,7 +16,7 @@ BODY_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for header, stream name, 
 BODY_BYTES_GOOD = 64 << 10  # enough to spread the signature's cost; a larger frame would delay other traffic
 
 
-class Sealer:
+class FrameBatcher:
     """Collects the changes of one log, and calls ``close`` when they fill a frame or are due.
 
     A change is due in the loop's next turn, so that the writes of one step share a frame. One that closely follows a

@@ -37,7 +37,7 @@ from mesh.state.replica.model.actions import Actions
 from mesh.state.replica.model.log import Log
 from mesh.state.replica.model.owner import ReplicaOwner
 from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.writing.signer import Sealer
+from mesh.state.replica.writing.signer import FrameBatcher
 from mesh.state.replica.writing.undone import UndoneWrites
 from mesh.transport.base import MILLISECOND, Put, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
@@ -57,9 +57,25 @@ class LogWriter:
     """Decides whether a space accepts local writes, and lets callers wait until they are on disk."""
 
     __slots__ = (  # the dict lets the simulator replace methods to inject faults
-        "__dict__", "_bundling", "_deferred", "_flushes", "_has_only_deletes", "_kept", "_over", "_owner", "_perform",
-        "_sealer", "_services", "_state", "_unflushed_bytes", "aborted", "is_closed", "is_stopping", "is_suspended",
-        "open_transaction", "undone",
+        "__dict__",
+        "_batcher",
+        "_bundling",
+        "_deferred",
+        "_flushes",
+        "_has_only_deletes",
+        "_kept",
+        "_over",
+        "_owner",
+        "_perform",
+        "_services",
+        "_state",
+        "_unflushed_bytes",
+        "aborted",
+        "is_closed",
+        "is_stopping",
+        "is_suspended",
+        "open_transaction",
+        "undone",
     )  # fmt: skip
 
     def __init__(
@@ -69,7 +85,7 @@ class LogWriter:
         self._owner = owner
         self._state = state
         self._perform = perform
-        self._sealer = Sealer(services.env, services.journal, services.config, self.seal)
+        self._batcher = FrameBatcher(services.env, services.journal, services.config, self.seal)
         self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()  # with the sequence number that each awaits
         self._deferred: dict[object, Callable[[], None]] = {}  # calls that wait for the end of the open transaction
         self._kept: Log | None = None  # the log whose id ``keep_name`` has stored or queued
@@ -102,7 +118,7 @@ class LogWriter:
             self.seal()
         if change.is_packed:
             self.own.last_packed = change.last
-        self._sealer.add(change.item(), change.seq, change.count, change.hlc)
+        self._batcher.add(change.item(), change.seq, change.count, change.hlc)
 
     def keep_name(self) -> None:
         """Store the id of the own log even before its first frame, so that a restart keeps it.
@@ -130,9 +146,9 @@ class LogWriter:
             self.check_home()
         if self.aborted and running_task() in self.aborted:
             raise TransactionSpansAwait(self._state.title)
-        if self.is_suspended and not self._state.is_tended:
+        if self.is_suspended and not self._state.is_collecting:
             raise closed(self._state.title)
-        if self.is_stopping and not self._state.is_tended:
+        if self.is_stopping and not self._state.is_collecting:
             raise Closed(f"space {self._state.title!r}", "its node is stopping, and hands it over")
         if self._services.is_clone() and not is_own_space(self._state.title):
             raise read_only_clone(self._state.title)
@@ -152,7 +168,7 @@ class LogWriter:
     def _note_write(self) -> None:
         if not self._state.doc.is_deleting:
             self._has_only_deletes = False
-        elif not self._sealer.items and not self.own.unsaved:
+        elif not self._batcher.items and not self.own.unsaved:
             self._has_only_deletes = True
 
     def _admit_delete(self) -> bool:
@@ -162,7 +178,7 @@ class LogWriter:
         """
         self.check_open()
         state = self._state
-        has_unsaved = bool(self._sealer.items or self.own.unsaved)
+        has_unsaved = bool(self._batcher.items or self.own.unsaved)
         state.keeps_writes &= has_unsaved
         is_blocked = state.keeps_writes or state.is_shrinking
         is_full = is_blocked or self._services.journal.is_full
@@ -208,10 +224,10 @@ class LogWriter:
 
     def seal(self) -> None:
         """Sign the pending changes as one frame, and queue it for the disk. It is pushed only once it is durable."""
-        if not self._sealer.items:
+        if not self._batcher.items:
             return
         self._owner.before_seal()
-        items, first, count, hlc = self._sealer.take()
+        items, first, count, hlc = self._batcher.take()
         if not items:
             return  # ``before_seal`` has signed them, in one commit with other records
         services = self._services
@@ -293,11 +309,11 @@ class LogWriter:
                 flush.set_result(None)
 
     def _on_own_lost(self, fault: StorageFault) -> None:
-        if self.own.unsaved or self._sealer.items:
+        if self.own.unsaved or self._batcher.items:
             self._perform(take_back(self._state, str(fault), "the disk refused a commit"))
 
     def discard(self) -> None:
-        self._sealer.take()
+        self._batcher.take()
 
     def defer(self, key: object, act: Callable[[], None]) -> None:
         """Call ``act`` at the end of the open transaction. It replaces an earlier call with the same ``key``."""
@@ -335,7 +351,7 @@ class LogWriter:
 
     def end(self, over: SpaceDropped | Closed) -> None:
         """Discard the pending changes of a space that was dropped or closed, and accept no more writes."""
-        self._sealer.take()
+        self._batcher.take()
         self._over = over
         self._stop()
         self.fail_flushes(over)

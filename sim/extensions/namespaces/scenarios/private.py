@@ -42,7 +42,7 @@ def withdraw(world: World, at: SimNode, name: str) -> None:
     trust = at.inside.trust
 
     async def cut() -> Any:
-        return at.inside.spaces.cuts.of_keys(trust.keys(name))
+        return at.inside.spaces.cutoffs.of_keys(trust.keys(name))
 
     ends = world.run_in(at, cut())
     sign(world, at, *(Withdrawal(right.id, ends) for right in trust.rights(name)))

@@ -159,7 +159,7 @@ def test_a_grant_for_spaces_writes_only_while_its_member_is_inside(
     team = Team(world, is_private=False)
     (guest,) = world.spawn(names=["guest"], role="reader")
     team.sign(Grant("guest", "space", "*", "write", 0))
-    counter, cuts = guest.node.space("hr/staff").counter("n"), team.ann.inside.spaces.cuts
+    counter, cuts = guest.node.space("hr/staff").counter("n"), team.ann.inside.spaces.cutoffs
 
     def count(amount: int) -> int:
         team.on(guest, lambda _: counter.increment(amount), then_s=2.0)

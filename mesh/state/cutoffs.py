@@ -1,8 +1,8 @@
-"""Computes the cut for revoking a write permission: the position in each affected log up to which writes stay valid.
+"""Computes the cutoff for revoking a write permission: the position in each affected log up to which writes stay valid.
 
-A cut that is too low undoes confirmed writes, and one that is too high lets the writer continue. So the node asks the
-other members for their positions first (``mesh/control/log_positions.py``). The methods receive the answers, by member,
-as ``heard``, which includes this node's own positions.
+A cutoff that is too low undoes confirmed writes, and one that is too high lets the writer continue. So the node asks
+the other members for their positions first (``mesh/control/log_positions.py``). The methods receive the answers, by
+member, as ``heard``, which includes this node's own positions.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from mesh.trust.cutoff import Position
 from mesh.trust.notice import Notice
 
 
-class Cuts:
-    """Computes cuts in a mesh with invitations. ``seal`` signs pending local writes, so that a cut includes them."""
+class Cutoffs:
+    """Computes cutoffs in a mesh with invitations. ``seal`` signs pending local writes, so that they are included."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Cuts:
         return stream in self._replicas or stream not in self._holders.audience.partial
 
     def hold_back(self, notice: Notice, ago_ns: int = 0) -> None:
-        """Pause the logs in ``notice`` while their cut is signed. Their early frames are dropped, and fetched later."""
+        """Pause the logs in ``notice`` while their cutoff is signed. Buffered frames are dropped, and fetched later."""
         self._authorization.hold_back(notice, ago_ns)
         for stream, replica in self._replicas.items():
             for origin in list(replica.state.early.frames):
@@ -76,15 +76,15 @@ class Cuts:
         return self._authorization.time_left_ns(notice)
 
     def of_keys(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
-        """Return the cut for a statement that ends a right of ``keys``."""
+        """Return the cutoff for a statement that ends a right of ``keys``."""
         self._seal()
-        # No member reports the logs of a private namespace to a node outside. So the cut includes what the keys
+        # No member reports the logs of a private namespace to a node outside. So the cutoff includes what the keys
         # wrote there before it became private.
-        privacy = [packed for cuts in self._rights.trust.privacy_cutoffs.values() for packed in cuts]
-        return cutoff.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})], privacy)
+        privacy = [packed for cutoffs in self._rights.trust.privacy_cutoffs.values() for packed in cutoffs]
+        return cutoff.pack(keys, [*self.positions(keys, self._me), *self._trusted(keys, heard or {})], privacy)
 
-    def _believed(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> list[Position]:
-        """Return the reported positions that may enter the cut: this node's, and those from writers of that space.
+    def _trusted(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> list[Position]:
+        """Return the reported positions that may enter the cutoff: this node's, and those from writers of that space.
 
         Reports from readers and from ``keys`` themselves are ignored, since a position that is too high would let
         ``keys`` continue to write.
@@ -98,8 +98,8 @@ class Cuts:
         return believed
 
     def beyond(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> set[tuple[NodeId, str]]:
-        """Return the members that report more of a stream than the cut will have, each with that stream."""
-        ends = _ends([self._believed(keys, heard)])
+        """Return the members that report more of a stream than the cutoff will have, each with that stream."""
+        ends = _ends([self._trusted(keys, heard)])
         return {
             (member, stream)
             for member, positions in heard.items()
@@ -110,9 +110,9 @@ class Cuts:
     def unreported(
         self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]
     ) -> tuple[str, list[NodeId]] | None:
-        """Return a partial space whose cut might undo confirmed writes of ``keys``, and its silent holders.
+        """Return a partial space whose cutoff might undo confirmed writes of ``keys``, and its silent holders.
 
-        A member is silent if it has not answered, or if it reports more than the cut will have. Each partial space
+        A member is silent if it has not answered, or if it reports more than the cutoff will have. Each partial space
         has a wanted number of keepers. ``confirm`` skips offline holders only while that many keepers are online, so a
         confirmed write is on at least that many nodes. It can be missing from all answers only if the silent holders
         and the authors together reach that number, or if no complete copy was reported.
@@ -149,7 +149,7 @@ class Cuts:
     def of_namespace(
         self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
     ) -> tuple[bytes, list[tuple[str, int]]]:
-        """Return what ``Privacy`` needs: the cut of all logs in a namespace, and how often its spaces were dropped.
+        """Return what ``Privacy`` needs: the cutoff of all logs in a namespace, and how often its spaces were dropped.
 
         Raises ``LookupError`` if one of the spaces is partial, since all its holders might be outside.
         """
@@ -164,10 +164,10 @@ class Cuts:
         self._seal()
         ends = self._ends_in(namespace, {**heard, self._me: self.positions(self.authors(), self._me)})
         if insiders := self.insiders(namespace, heard):
-            # Members outside will pass nothing on, so the cut ends where the copies inside end.
+            # Members outside will pass nothing on, so the cutoff ends where the copies inside end.
             inside = _ends(heard[member] for member in insiders)
             ends |= {log: min(ends[log], inside.get(log, 0)) for log in _ends(heard.values()) if log in ends}
-        heads = [(*log, seq) for log, seq in ends.items()] + self._rights.marks(namespace)
+        heads = [(*log, seq) for log, seq in ends.items()] + self._rights.grant_entries(namespace)
         dropped = sorted((name, generations[name]) for name in generations if name.startswith(prefix))
         return cutoff.pack({origin.node for _, origin, _ in heads}, heads), dropped
 

@@ -6,7 +6,7 @@ waiting for the other members. A peer that is behind then receives the snapshot.
 heads can no longer be undone.
 
 A large space with readable frames is compacted from disk, on a thread. After damage only the live document has the
-data, and encoding its trunk blocks the event loop for about a second per 150,000 keys.
+data, and encoding its unpaged part blocks the event loop for about a second per 150,000 keys.
 
 The node's own latest writes are committed first, since the snapshot must not spread writes that a crash could lose.
 """
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from mesh.protocol.facts import StateDamaged
 from mesh.state.replica.compaction import base, checkpoints, compactor
-from mesh.state.replica.logs.backup import may_be_apart
+from mesh.state.replica.logs.backup import may_have_diverged
 from mesh.state.replica.model.actions import Actions, Deciding, EmitFact, Pause, Save, Seal, TransactionEnd
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import SpaceState
@@ -28,57 +28,57 @@ PEER_WAIT_NS = SECOND  # guess: a node that has started is linked to its peers w
 def on_damage(state: SpaceState) -> Actions:
     """Force a compaction because a record is damaged or missing. Repeated calls start only one."""
     state.compaction.is_readable = False
-    if not state.compaction.is_bridging:
-        state.compaction.is_bridging = True
+    if not state.compaction.is_forced:
+        state.compaction.is_forced = True
         yield EmitFact(StateDamaged(max(1, len(state.disk.damaged()))))
         yield Pause(0)
-        yield from _bridge(state)
+        yield from _compact_when_free(state)
 
 
 def on_former_secret(state: SpaceState) -> Actions:
     """Force a compaction because a peer asks for a frame that was signed under a former secret."""
-    if not state.compaction.is_bridging:
-        state.compaction.is_bridging = True
+    if not state.compaction.is_forced:
+        state.compaction.is_forced = True
         state.compaction.is_readable = True
-        if may_be_apart(state):
+        if may_have_diverged(state):
             # This disk may be a backup. Let a member reveal that before a new node receives the wrong history.
             yield Pause(PEER_WAIT_NS)
-        yield from _bridge(state)
+        yield from _compact_when_free(state)
 
 
-def _bridge(state: SpaceState) -> Actions:
+def _compact_when_free(state: SpaceState) -> Actions:
     """Compact as soon as no other job needs the base. If a gap remains, the next request for it tries again."""
     while True:
-        yield TransactionEnd("bridge")
-        if state.may_replace_base and not state.is_stale and not state.backup.doubted:
+        yield TransactionEnd("forced_compaction")
+        if state.may_replace_base and not state.is_stale and not state.backup.disputed:
             if checkpoints.are_used(state):
                 yield from _compact_checkpoint(state)
                 return
             if (
                 state.compaction.is_readable and state.is_large
             ):  # a long log is compacted in parts, one for each request
-                state.compaction.is_bridging = False
+                state.compaction.is_forced = False
                 saved = {origin: log.saved for origin, log in state.logs.items()}
                 yield from compactor.compact(state, compactor.spans_of(state, saved))
                 return
             yield Seal()
             stubs = checkpoints.last_stubs(state)
             if stubs is None:
-                state.compaction.is_bridging = False
+                state.compaction.is_forced = False
                 return
             snapshot = Snapshot(state.name, stubs, state.doc.snapshot()).without(state.pruned)
             if (yield from _is_saved(state, snapshot)):
-                state.compaction.is_bridging = False
+                state.compaction.is_forced = False
                 yield from base.replace(state, snapshot)
                 return
         yield Pause(AGAIN_NS)
 
 
 def _compact_checkpoint(state: SpaceState) -> Actions:
-    pending = yield from checkpoints.take(state, with_trunk=not state.compaction.is_readable)
+    pending = yield from checkpoints.take(state, with_unpaged=not state.compaction.is_readable)
     if pending is not None and (yield from _is_saved(state, pending.cut)):
         yield from compactor.compact_checkpoint(state, pending)
-    state.compaction.is_bridging = False
+    state.compaction.is_forced = False
 
 
 def _is_saved(state: SpaceState, snapshot: Snapshot) -> Deciding[bool]:

@@ -24,7 +24,7 @@ class GarbagePart(NamedTuple):
     part: Any
 
 
-class Census:
+class GcRound:
     """The garbage that the leader has found, and the actors that have answered its barrier."""
 
     __slots__ = ("answered", "attempts", "barrier_seq", "clock", "closed", "leader", "parts")
