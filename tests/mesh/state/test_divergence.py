@@ -42,7 +42,7 @@ def members(names: str, seed: int = 0, **config: Any) -> tuple[Table, list[Peer]
     table.link_all()
     for each in peers:
         each.space()
-        replica(each).state.is_tended = True
+        replica(each).state.is_collecting = True
     return table, peers
 
 
