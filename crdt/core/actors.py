@@ -106,22 +106,22 @@ class Needs:
     def seen(self, flat: Sequence[int]) -> None:
         """Add a dependency on each dot in ``flat``, in which references and sequence numbers alternate."""
         if len(flat) % 2:
-            raise InvalidBytes("incomplete (actor, counter) pair")
+            raise InvalidBytes("malformed change: incomplete (actor, counter) pair")
         for at in range(0, len(flat), 2):
             self.see(flat[at], flat[at + 1])
 
     def see(self, ref: Any, seq: Any) -> None:
         """Add a dependency on one dot of another actor. Raises ``InvalidBytes``."""
         if type(ref) is not int or type(seq) is not int or not 0 <= ref < len(self.actors) or not 0 < seq < 1 << 42:
-            raise InvalidBytes("dot refers to an actor that the change does not list")
+            raise InvalidBytes("malformed change: dot refers to an actor that the change does not list")
         actor = self.actors[ref]
         if actor == self.own:
-            raise InvalidBytes("a change must not list its own actor as a dependency")
+            raise InvalidBytes("malformed change: it must not list its own actor as a dependency")
         if seq > self.counts.get(actor, 0):
             self.counts[actor] = seq
 
     def named(self, ref: Any) -> str:
         """Return the actor of a reference, without depending on it. Raises ``InvalidBytes``."""
         if type(ref) is not int or not 0 <= ref < len(self.actors):
-            raise InvalidBytes("reference to an actor that the change does not list")
+            raise InvalidBytes("malformed change: reference to an actor that the change does not list")
         return self.actors[ref]

@@ -58,7 +58,7 @@ def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memor
     except (ValueError, msgpack.UnpackException):
         raise InvalidBytes("snapshot is truncated, or lacks an expected array") from None
     if end < len(raw):
-        raise InvalidBytes("snapshot has trailing bytes")
+        raise InvalidBytes("malformed snapshot: it has trailing bytes")
     if count:
         yield count, raw[begin:end]
 
@@ -119,7 +119,7 @@ def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
     else:
         found = _decode(list[msgspec.Raw])(plain)
     if len(found) != count:
-        raise InvalidBytes(f"wrong number of fields in snapshot: expected {count}")
+        raise InvalidBytes(f"malformed snapshot: wrong number of fields: expected {count}")
     return found
 
 

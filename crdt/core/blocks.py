@@ -165,9 +165,9 @@ def checked_contents(block: Block, raw: bytes) -> tuple[list[str], bytes, list[b
         raise InvalidBytes(f"malformed block: {error}") from None
     positions = [*map(position_of, contents.keys)]
     if not len(positions) == len(contents.flags) == len(bodies) > 0 or not all(map(lt, positions, positions[1:])):
-        raise InvalidBytes("block keys are out of order")
+        raise InvalidBytes("malformed block: keys are out of order")
     if _describe(positions[0], positions[-1], contents.flags, raw, contents.format) != block:
-        raise InvalidBytes("block is not the one that was announced")
+        raise InvalidBytes("malformed block: it is not the one that was announced")
     return contents.keys, contents.flags, bodies
 
 

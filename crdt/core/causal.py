@@ -190,7 +190,7 @@ class Store:
     @staticmethod
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
         """Raise ``InvalidBytes`` unless ``write_row`` could have produced this row."""
-        raise InvalidBytes("this CRDT type does not support removal rows")
+        raise InvalidBytes("malformed change: this CRDT type does not support removal rows")
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
         """Remove everything that the operation ``by`` had seen."""
@@ -390,13 +390,13 @@ def more_limits(limits: Mapping[int, int], doc: Owner) -> list[int]:
 def check_limits(flat: Sequence[int], needs: Needs) -> None:
     """Raise ``InvalidBytes`` if the limits are malformed, and add their dependencies to ``needs``."""
     if len(flat) % 2:
-        raise InvalidBytes("incomplete (actor, limit) pair")
+        raise InvalidBytes("malformed change: incomplete (actor, limit) pair")
     for at in range(0, len(flat), 2):
         who, seq = flat[at : at + 2]
         if who:
             needs.see(who - 1, seq)
         elif not 0 < seq <= SEQ_MAX:
-            raise InvalidBytes("removal limit is out of range")
+            raise InvalidBytes("malformed change: removal limit is out of range")
 
 
 STORES: dict[str, type[Store]] = {}  # by ``kind``

@@ -75,7 +75,9 @@ class BoundExceeded(CrdtError):
 
     def __init__(self, path: tuple[str | int, ...], wanted: int, rights: int, holders: Mapping[str, int]) -> None:
         rest = ", ".join(f"{actor} holds {held}" for actor, held in holders.items()) or "no other actor holds any"
-        super().__init__(f"{'/'.join(map(str, path))}: {wanted} requested, but this actor holds {rights}; {rest}")
+        super().__init__(
+            f"bounded counter {'/'.join(map(str, path))}: {wanted} requested, but this actor holds {rights}; {rest}"
+        )
         self.path = path
         self.wanted = wanted
         self.rights = rights
@@ -86,7 +88,7 @@ class ChangeTooLarge(CrdtError, UsageError):
     """A change of ``size`` bytes exceeds ``size_max``, the limit of a frame. It was undone. Split the transaction."""
 
     def __init__(self, size: int, size_max: int) -> None:
-        super().__init__(f"change of {size} bytes exceeds the limit of {size_max}; split it")
+        super().__init__(f"change of {size} bytes exceeds the limit of {size_max}; split it into smaller writes")
         self.size = size
         self.size_max = size_max
 
@@ -145,10 +147,10 @@ class LogClosed(CrdtError):
 
     def __init__(self, closed: Mapping[str, int], refused: Mapping[str, tuple[int, int]], do: str = "") -> None:
         if refused:
-            logs = [f"{actor} at {closed[actor]}, not {first} to {last}" for actor, (first, last) in refused.items()]
+            logs = [f"{actor} at {closed[actor]} (rejected {low} to {high})" for actor, (low, high) in refused.items()]
         else:
             logs = [f"{actor} at {seq}" for actor, seq in closed.items()]
-        super().__init__(f"closed: {', '.join(logs)}{do}")
+        super().__init__(f"the log of a retired actor is closed: {', '.join(logs)}{do}")
         self.closed = dict(closed)
         self.refused = dict(refused)
         self.events: list[Event] = []
@@ -161,7 +163,7 @@ class ActorReused(CrdtError):
     """
 
     def __init__(self, actor: str, seq: int) -> None:
-        super().__init__(f"{actor} wrote two different changes at {seq}: one of its writers needs a new actor")
+        super().__init__(f"{actor} wrote two different changes with sequence number {seq}: call `renew()` on one copy")
         self.actor = actor
         self.seq = seq
         self.events: list[Event] = []

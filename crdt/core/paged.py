@@ -81,7 +81,7 @@ class Pager:
         else:
             actors, objects = decode_general(body)
             if not objects:
-                raise InvalidBytes("entry contains no object")
+                raise InvalidBytes("malformed block: entry contains no object")
             thaw = self._thaw(actors, counts)
             for kind, content in objects:
                 holder.enter("", kind, content, thaw, depth)

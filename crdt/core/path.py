@@ -78,7 +78,7 @@ def check_path(path: Path, needs: Needs) -> None:
     """Raise ``InvalidBytes`` unless ``path`` is in wire form, and add its dependencies to ``needs``."""
     if type(path) is str:
         if len(path) > SHORT_KEY and len(path.encode()) > KEY_BYTES_MAX:
-            raise InvalidBytes("key is too long")
+            raise InvalidBytes("malformed change: key is too long")
         return
     if len(path) == 2:  # usually an entry of a map
         top_key = path[0]
@@ -86,7 +86,7 @@ def check_path(path: Path, needs: Needs) -> None:
         if type(top_key) is type(key) is str and len(top_key) <= SHORT_KEY and len(key) <= SHORT_KEY:
             return
     if not 1 < len(path) <= DEPTH_MAX or type(path[0]) is not str:
-        raise InvalidBytes("path depth is out of range")
+        raise InvalidBytes("malformed change: path depth is out of range")
     check_steps(path, needs)
 
 
@@ -98,9 +98,9 @@ def check_steps(steps: Sequence[WireStep], needs: Needs) -> None:
             if who:
                 needs.see(who - 1, seq)
             if who < 0 or not 0 < seq <= SEQ_MAX or not 0 <= offset < OFFSET_MAX:
-                raise InvalidBytes("path contains an invalid list element id")
+                raise InvalidBytes("malformed change: path contains an invalid list element id")
         elif len(step) > SHORT_KEY:
             try:
                 check_key(step)
             except ValueError as error:
-                raise InvalidBytes(f"invalid path: {error}") from None
+                raise InvalidBytes(f"malformed change: invalid path: {error}") from None

@@ -54,12 +54,12 @@ class Thaw:
 
     def index(self, rank: int) -> int:
         if not 0 <= rank < len(self._indices):
-            raise InvalidBytes("reference to an actor that the snapshot does not list")
+            raise InvalidBytes("malformed snapshot: reference to an actor that the snapshot does not list")
         return self._indices[rank]
 
     def dot(self, rank: int, seq: int) -> Dot:
         if not 0 <= rank < len(self._indices) or not 0 < seq <= self._counts[rank]:
-            raise InvalidBytes("dot is not covered by the snapshot's vector clock")
+            raise InvalidBytes("malformed snapshot: dot is not covered by the snapshot's vector clock")
         return seq << INDEX_BITS | self._indices[rank]
 
     def each(self, ranks: Sequence[int], seqs: Sequence[int]) -> list[Dot]:
@@ -69,29 +69,29 @@ class Thaw:
         if not ranks:
             return []
         if not (min(ranks) >= 0 and max(ranks) < len(indices)):
-            raise InvalidBytes("reference to an actor that the snapshot does not list")
+            raise InvalidBytes("malformed snapshot: reference to an actor that the snapshot does not list")
         if len(ranks) >= BULK_DOTS_MIN and len(indices) <= 256:
             rank_bytes = bytes(ranks)
             lowest_count = min(counts[rank] for rank in set(rank_bytes))
             if max(seqs) > lowest_count and any(map(gt, seqs, map(counts.__getitem__, ranks))):
-                raise InvalidBytes("dot is not covered by the snapshot's vector clock")
+                raise InvalidBytes("malformed snapshot: dot is not covered by the snapshot's vector clock")
             if min(seqs) <= 0:
-                raise InvalidBytes("dot is not covered by the snapshot's vector clock")
+                raise InvalidBytes("malformed snapshot: dot is not covered by the snapshot's vector clock")
             return _dots_in_bulk(rank_bytes, seqs, indices)
         dots = [
             seq << INDEX_BITS | indices[rank] for rank, seq in zip(ranks, seqs, strict=True) if 0 < seq <= counts[rank]
         ]
         if len(dots) < len(ranks):
-            raise InvalidBytes("dot is not covered by the snapshot's vector clock")
+            raise InvalidBytes("malformed snapshot: dot is not covered by the snapshot's vector clock")
         return dots
 
     def dots(self, flat: Sequence[int]) -> list[Dot]:
         """Decode a cell from the result of ``Ranks.flat``."""
         if len(flat) % 2:
-            raise InvalidBytes("incomplete (actor, counter) pair")
+            raise InvalidBytes("malformed snapshot: incomplete (actor, counter) pair")
         dots = [self.dot(flat[at], flat[at + 1]) for at in range(0, len(flat), 2)]
         if len({dot & INDEX_MASK for dot in dots}) < len(dots):
-            raise InvalidBytes("cell has two dots from the same actor")
+            raise InvalidBytes("malformed snapshot: cell has two dots from the same actor")
         return dots
 
 

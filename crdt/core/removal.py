@@ -70,13 +70,13 @@ def check_totals(plain: TotalsPlain, needs: Needs) -> None:
     """Raise ``InvalidBytes`` or ``UnknownOperation`` for bad totals, and add their dependencies to ``needs``."""
     for place, kind, rows in plain:
         if len(place) > DEPTH_MAX:
-            raise InvalidBytes("path depth is out of range")
+            raise InvalidBytes("malformed change: path depth is out of range")
         check_steps(place, needs)
         if kind not in STORES:
             raise UnknownOperation(needs.own, 0, kind)
         for row in rows:
             if len(row) < 2:
-                raise InvalidBytes("a row of a delete operation must have at least 2 fields")
+                raise InvalidBytes("malformed change: a row of a delete operation must have at least 2 fields")
             ref, seq = row[:2]
             needs.see(ref, seq)
             STORES[kind].check_row(row[1:], needs)

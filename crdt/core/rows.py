@@ -79,7 +79,7 @@ class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True)
         """Return the fields. Raises ``InvalidBytes`` or ``InvalidValue`` if a peer's row is malformed."""
         writes = self.each_write()
         if len(writes) != len(self.values) or max(self.lists, default=0) >= len(writes):
-            raise InvalidBytes("row's writes do not match its values")
+            raise InvalidBytes("malformed block: row's writes do not match its values")
         for index, (name, value) in enumerate(self.values.items()):
             rank, seq, stamp = writes[index]
             if index not in self.lists and stamp not in WEAK_STAMPS:
@@ -87,7 +87,7 @@ class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True)
             elif index in self.lists and type(value) is list and value:
                 yield RowField(name, rank, seq, 0, [*map(pack, value)])
             else:
-                raise InvalidBytes("row contains a weak write or an empty list")
+                raise InvalidBytes("malformed block: row contains a weak write or an empty list")
 
 
 decode_row = msgspec.msgpack.Decoder(Row).decode
@@ -250,7 +250,7 @@ def latest_writes(body: bytes | None) -> dict[str, int]:
 def check_canonical(body: bytes) -> None:
     """Raise ``InvalidBytes`` for a row that is not in canonical form, since readers take its values as they are."""
     if is_row(body) and pack_unchecked(decode_row(body)) != body:
-        raise InvalidBytes("row is not in canonical form")
+        raise InvalidBytes("malformed block: row is not in canonical form")
 
 
 def are_usual(bodies: list[bytes], clock: Mapping[str, int]) -> bool:
@@ -332,7 +332,7 @@ def _field(name: str, kind: str, content: Raw) -> RowField:
         has_objects = any(element.startswith(_OBJECT) for element in elements)
         if not has_objects and _encode(_frozen_list(rank, seq, elements)) == bytes(content):
             return RowField(name, rank, seq, 0, elements)
-    raise InvalidBytes("row contains an unsupported object")
+    raise InvalidBytes("malformed block: row contains an unsupported object")
 
 
 def as_general(body: bytes) -> bytes:

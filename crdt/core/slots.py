@@ -154,7 +154,7 @@ class Slots(msgspec.Struct, gc=False, eq=False):
         if store is None:
             raise UnknownOperation("", 0, kind)
         if self.child(key, store) is not None:
-            raise InvalidBytes("duplicate object at one key")
+            raise InvalidBytes("malformed snapshot: duplicate object at one key")
         child = self.open(key, store)
         existing_parent = names.existing
         if existing_parent is not None:
@@ -162,7 +162,7 @@ class Slots(msgspec.Struct, gc=False, eq=False):
         child.thaw(plain, names, depth - 1)
         names.existing = existing_parent
         if child.is_bottom():
-            raise InvalidBytes("unexpected empty object")
+            raise InvalidBytes("malformed snapshot: unexpected empty object")
 
     def copy(self) -> Any:
         """Return a deep copy."""

@@ -68,7 +68,7 @@ def check_packed(raw: bytes) -> None:
         if raw[1:].isascii():
             return
     elif not 0 < size <= VALUE_BYTES_MAX:
-        raise InvalidBytes(f"invalid value size: {size} bytes")
+        raise InvalidBytes(f"malformed CRDT data: invalid value size: {size} bytes")
     elif size == raw[1] + 2 and (first == 0xC4 or (first == 0xD9 and size > 33 and raw[2:].isascii())):
         return  # bytes or text with one byte for the length
     try:
@@ -76,7 +76,7 @@ def check_packed(raw: bytes) -> None:
             return
     except (InvalidValue, msgspec.MsgspecError, RecursionError, ValueError) as error:
         raise InvalidBytes(f"malformed value: {error}") from None
-    raise InvalidBytes("value is not in canonical form")
+    raise InvalidBytes("malformed CRDT data: value is not in canonical form")
 
 
 def check_every_packed(raws: list[bytes]) -> None:

@@ -154,7 +154,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         if type(raw) is not bytes:
             raw = bytes(memoryview(raw))  # it is kept, and a buffer may be used again
         if len(raw) > FRAME_BYTES_MAX:
-            raise InvalidBytes(f"invalid change size: {len(raw)} bytes")
+            raise InvalidBytes(f"malformed change: invalid change size: {len(raw)} bytes")
         try:
             read = _decoders.change  # called as an attribute, Python 3.11 would look for a method each time
             change: Change = read(raw)
@@ -183,10 +183,10 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         Raises ``InvalidBytes`` or ``UnknownOperation`` if any of them cannot be decoded.
         """
         if len(body) > FRAME_BYTES_MAX or not 0 < items <= ITEMS_MAX:
-            raise InvalidBytes(f"invalid frame body size: {len(body)} bytes, {items} items")
+            raise InvalidBytes(f"malformed change: invalid frame body size: {len(body)} bytes, {items} items")
         opening = bytes((0x90 | items,)) if items < 16 else b"\xdc" + items.to_bytes(2, "big")
         if not body.startswith(opening):
-            raise InvalidBytes("frame body does not match its item count")
+            raise InvalidBytes("malformed change: frame body does not match its item count")
         source = FrameBody(body)
         try:
             decoded = _decoders.body(body)
@@ -217,7 +217,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
                 changes.append(_checked(Change(actor, seq, hlc, item, NO_NEEDS, source, at)))
                 seq += len(item.ops)
         if not (first > 0 and seq - 1 <= SEQ_MAX and changes[0].hlc >= 0 and hlc <= HLC_MAX):
-            raise InvalidBytes("changes are out of bounds")
+            raise InvalidBytes("malformed change: changes are out of bounds")
         return changes
 
     def __eq__(self, other: object) -> bool:
@@ -278,13 +278,13 @@ def _checked(change: Change) -> Change:
         what.ops = ops[0].checked()
         ops = ()  # they are all checked, and refer to no actor
     if not what.ops or not 0 < change.seq <= SEQ_MAX + 1 - len(what.ops) or not 0 <= change.hlc <= HLC_MAX:
-        raise InvalidBytes("change has no operations, or is out of bounds")
+        raise InvalidBytes("malformed change: it has no operations, or is out of bounds")
     names = what.names
     deps = what.deps
     try:
         if not names:
             if deps:
-                raise InvalidBytes("change depends on actors that it does not list")
+                raise InvalidBytes("malformed change: it depends on actors that it does not list")
             for op in ops:
                 op.check(_NAMELESS)
             return change
@@ -307,7 +307,7 @@ def _checked(change: Change) -> Change:
 
 def _check_names(names: Sequence[str]) -> None:
     if len(set(names)) < len(names):
-        raise InvalidBytes("change lists an actor twice")
+        raise InvalidBytes("malformed change: it lists an actor twice")
     if all(names) and all(map(str.isascii, names)):
         return  # their lengths were checked as they were read
     for name in names:

@@ -48,7 +48,7 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
 
     def check(self, needs: Needs) -> None:
         """Raise ``InvalidBytes``, which sends ``Change.decode`` to its full check. That calls ``checked``."""
-        raise InvalidBytes("bulk creation must be the only operation in its change")
+        raise InvalidBytes("malformed change: bulk creation must be the only operation in its change")
 
     def checked(self) -> Creations:
         """Raises ``InvalidBytes`` unless each of its operations is valid."""
@@ -62,7 +62,7 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
         if not has_shape or not has_fields or max(self.lists, default=0) >= width or is_reserved(self.table):
             raise InvalidBytes("malformed bulk creation")
         if not are_plain([*chain.from_iterable(self.rows)]) or len(pack_unchecked(self.rows)) > VALUE_BYTES_MAX:
-            raise InvalidBytes("bulk creation is too large or has an invalid value")
+            raise InvalidBytes("malformed change: bulk creation is too large or has an invalid value")
         return Creations(self)
 
 

@@ -142,9 +142,9 @@ class EntryChecker:
         """Raise ``InvalidBytes`` or ``UnknownOperation`` unless a map with ``depth`` levels left may have it."""
         keys, flags, bodies = checked_contents(block, raw)
         if block.format != FORMAT and any(map(is_row, bodies)):
-            raise InvalidBytes("a block of format 5 must not contain rows")
+            raise InvalidBytes("malformed block: a block of format 5 must not contain rows")
         if block.format == FORMAT and not _have_their_values(flags, bodies):
-            raise InvalidBytes("entry has invalid flags")
+            raise InvalidBytes("malformed block: entry has invalid flags")
         if block.live == block.count and max(map(len, keys)) <= SHORT_KEY and are_usual(bodies, self._clock):
             return
         for entry in map(BlockEntry, map(position_of, keys), keys, flags, bodies):
@@ -155,7 +155,7 @@ class EntryChecker:
             check_key(entry.key)
             actors = list(actors_in(entry.body))
             if len(actors) > 1 and actors != sorted(set(actors)):
-                raise InvalidBytes("entry's actors are out of order")
+                raise InvalidBytes("malformed block: entry's actors are out of order")
             strangers = [check_actor(actor) for actor in actors if actor not in self._clock]
             stores = list(stores_in(self._pager.decode(entry.body, depth, self._count)))
             check_canonical(entry.body)
@@ -166,11 +166,11 @@ class EntryChecker:
         if strangers:
             mentioned = {self._pager.names.names[index] for store in stores for index in store.mentions()}
             if not entry.flags & NOTABLE or not mentioned.issuperset(strangers):
-                raise InvalidBytes("entry refers to an actor that the snapshot does not list")
+                raise InvalidBytes("malformed block: entry refers to an actor that the snapshot does not list")
         if bool(entry.flags & LIVE) != any(store.is_live() for store in stores):
-            raise InvalidBytes("entry has invalid flags")
+            raise InvalidBytes("malformed block: entry has invalid flags")
         if len(stores) > 1 and not entry.flags & NOTABLE:
-            raise InvalidBytes("entry has invalid flags")
+            raise InvalidBytes("malformed block: entry has invalid flags")
 
     def _count(self, actor: str) -> int:
         return self._clock.get(actor, 0)

@@ -321,7 +321,7 @@ def decode(raw: bytes | memoryview) -> Holes:
     plain_gaps, rows = _decode(raw)
     gaps = [frozenset(plain.items()) for plain in plain_gaps]
     if any(index >= len(gaps) for _, _, _, index, _ in rows):
-        raise InvalidBytes("damaged key range lists no missing operations")
+        raise InvalidBytes("malformed snapshot: damaged key range lists no missing operations")
     return tuple(Hole(path, start, end, gaps[index], is_compacted) for path, start, end, index, is_compacted in rows)
 
 
@@ -330,11 +330,11 @@ def check(coverage: Coverage) -> None:
     for hole in coverage.holes:
         check_map_path(hole.path)
         if hole.start >= hole.end or not hole.gaps:
-            raise InvalidBytes("damaged key range is empty")
+            raise InvalidBytes("malformed snapshot: damaged key range is empty")
     if any((earlier.path, earlier.end) > (later.path, later.start) for earlier, later in pairwise(coverage.holes)):
-        raise InvalidBytes("key ranges marked as damaged must be sorted and must not overlap")
+        raise InvalidBytes("malformed snapshot: key ranges marked as damaged must be sorted and must not overlap")
     for gaps in {hole.gaps for hole in coverage.holes}:
         for actor, bounds in gaps:
             is_sorted = all(low < high for low, high in pairwise(bounds))
             if not bounds or len(bounds) % 2 or not is_sorted or bounds[-1] > coverage.clock.get(actor, 0):
-                raise InvalidBytes("missing operations are out of order, or beyond the vector clock")
+                raise InvalidBytes("malformed snapshot: missing operations are unsorted, or beyond the vector clock")

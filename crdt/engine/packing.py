@@ -26,7 +26,7 @@ class Additions(msgspec.Struct, array_like=True, gc=False, tag=16):
 
     def check(self, needs: Needs) -> None:
         """Raise ``InvalidBytes``, which sends ``Change.decode`` to its full check. That unpacks them first."""
-        raise InvalidBytes("packed set additions must be unpacked first")
+        raise InvalidBytes("malformed change: packed set additions must be unpacked first")
 
 
 def packed(ops: Sequence[Op]) -> Sequence[Any]:
@@ -46,7 +46,7 @@ def packed(ops: Sequence[Op]) -> Sequence[Any]:
 def unpacked(ops: list[Any]) -> list[Op]:
     """Reverse ``packed``. Raises ``InvalidBytes``."""
     if sum(op.count if type(op) is Additions else 1 for op in ops) > UNPACKED_MAX:
-        raise InvalidBytes("change has too many operations")
+        raise InvalidBytes("malformed change: it has too many operations")
     out: list[Op] = []
     for op in ops:
         if type(op) is Additions:

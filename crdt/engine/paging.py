@@ -298,7 +298,7 @@ def check_map_path(path: MapPath) -> None:
         raise InvalidBytes(str(error)) from None
     length = 2 if path and path[0].startswith(TABLE_MARKS) else 1
     if len(path) != length or path[0] == DEFAULT_MARKS:
-        raise InvalidBytes("blocks are not allowed at this path")
+        raise InvalidBytes("malformed snapshot: blocks are not allowed at this path")
 
 
 def check_maps(unpaged: DocumentWriter, maps: Maps) -> None:
@@ -306,9 +306,9 @@ def check_maps(unpaged: DocumentWriter, maps: Maps) -> None:
     for path, blocks in maps.items():
         check_map_path(path)
         if find(unpaged._root, path, MapStore) is not None:
-            raise InvalidBytes("blocks are not allowed at this path")
+            raise InvalidBytes("malformed snapshot: blocks are not allowed at this path")
         if not blocks or any(earlier.last >= later.first for earlier, later in pairwise(blocks)):
-            raise InvalidBytes("blocks are missing or out of order")
+            raise InvalidBytes("malformed snapshot: blocks are missing or out of order")
 
 
 def check_blocks(maps: Maps, clock: Mapping[str, int], read: Read) -> None:

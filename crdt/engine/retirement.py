@@ -76,7 +76,7 @@ class Retire(Op, tag=44):
     def check(self, needs: Needs) -> None:
         _check_top(self)
         if not self.closes:
-            raise InvalidBytes("retirement names no actor")
+            raise InvalidBytes("malformed change: retirement names no actor")
         needs.seen(self.closes)  # so that each replica has a log up to its end before it closes it
 
 
@@ -102,7 +102,7 @@ class Barrier(Op, tag=45):
 
 def _check_top(op: Op) -> None:
     if op.path != "":
-        raise InvalidBytes("a document-level operation must have an empty path")
+        raise InvalidBytes("malformed change: a document-level operation must have an empty path")
 
 
 enter_operation(Retire)

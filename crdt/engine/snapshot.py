@@ -132,7 +132,7 @@ def read(raw: bytes | memoryview) -> Snapshot:
         skipped, excess = flat[at : at + 2]
         rank += skipped + 1
         if rank >= len(actors) or excess >= counts[rank]:
-            raise InvalidBytes("snapshot lists an unknown log as closed")
+            raise InvalidBytes("malformed snapshot: it lists an unknown log as closed")
         closed[actors[rank]] = counts[rank] - excess
     return Snapshot(actors, counts, closed, parts.forgets, parts.hlc, parts.tree)
 
@@ -150,7 +150,7 @@ def _read_names(flat: list[int | str]) -> list[str]:
             names.append(name)
             shared = 0
         else:
-            raise InvalidBytes("shared prefix is longer than the previous name")
+            raise InvalidBytes("malformed snapshot: shared prefix is longer than the previous name")
     return names
 
 

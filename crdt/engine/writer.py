@@ -281,7 +281,7 @@ class DocumentWriter(Tree):
     def require_open(self) -> None:
         """Raise ``LogClosed`` if this document's own actor was retired."""
         if self.index in self._root.closed:
-            raise LogClosed({self.actor: self._root.closed[self.index]}, {}, ": this actor was retired; renew it")
+            raise LogClosed({self.actor: self._root.closed[self.index]}, {}, ": call `renew()` with a new actor name")
 
     @property
     def forgets(self) -> bool:
@@ -322,7 +322,7 @@ class DocumentWriter(Tree):
         """
         self._require_committed()
         if self.actor in actors:
-            raise InvalidValue(f"cannot retire the current actor {self.actor}; renew it first")
+            raise InvalidValue(f"cannot retire the current actor {self.actor}; call `renew()` first")
         ends: dict[int, int] = {}
         for actor in actors:
             index = self.actors.find(actor)
@@ -443,7 +443,7 @@ class DocumentWriter(Tree):
         if size > CHANGE_BYTES_MAX:
             raise ChangeTooLarge(size, CHANGE_BYTES_MAX)
         if change.seq + len(change.what.ops) - 1 > SEQ_MAX:
-            raise CrdtError(f"{self.actor} has run out of sequence numbers; renew it")
+            raise CrdtError(f"actor {self.actor} has run out of sequence numbers; call `renew()` with a new name")
 
     def _intern(self, actor: str) -> int:
         index = self.actors.intern(actor)

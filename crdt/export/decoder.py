@@ -130,7 +130,7 @@ class Decoder:
         version = fields.get("version")
         if isinstance(version, int) and version > VERSION:
             cause = f"the export has version {version!r:.40}, and this gossamer reads {VERSION}"
-            raise InvalidValue(f"{cause}: upgrade it")
+            raise InvalidValue(f"{cause}: upgrade gossamer")
         checked = convert(fields, _Fields)
         self.export.space = checked.space
         self.export.defaults = checked.defaults

@@ -108,7 +108,7 @@ class ValueDecoder:
             raise InvalidValue("a bounded counter cannot be negative")
         self._increments += abs(total) // AMOUNT_MAX
         if self._increments > INCREMENTS_MAX:
-            raise InvalidValue(f"counter of {total.bit_length()} bits is too large: all together must fit in 79 bits")
+            raise InvalidValue(f"counter of {total.bit_length()} bits is too large: an export's total limit is 79 bits")
         return total
 
 
@@ -148,7 +148,7 @@ def _untagged(node: Any) -> tuple[str | None, Any]:
 
 
 def misplaced_tag(keys: list[str]) -> InvalidValue:
-    return InvalidValue(f"a key that begins with $ names a type and must stand alone, got {keys!r:.80}")
+    return InvalidValue(f"a type tag (a key that begins with $) must be the only key of its object, got {keys!r:.80}")
 
 
 def repeated_key(key: str) -> InvalidValue:

@@ -159,10 +159,10 @@ def _read_insertions(rank: int, flat: list[int], names: Thaw) -> Author:
             raise InvalidBytes("malformed author entry in sequence")
         names.dot(rank, seq + times - 1)  # checks it against the snapshot's clock
         if author.count and seq == author.last + 1 and author.widths[-1] == width:
-            raise InvalidBytes("adjacent runs of operations must be merged")
+            raise InvalidBytes("malformed snapshot: adjacent runs of operations must be merged")
         author.record_run(seq, width, times)
         if author.count > COUNT_MAX:
-            raise InvalidBytes("sequence has too many elements")
+            raise InvalidBytes("malformed snapshot: sequence has too many elements")
     return author
 
 
@@ -178,7 +178,7 @@ class _ContentReader:
         while len(self._buffer) - self._offset < size:
             part = next(self._parts, None)
             if part is None:
-                raise InvalidBytes("sequence has less content than elements")
+                raise InvalidBytes("malformed snapshot: sequence has less content than elements")
             self._buffer = self._buffer[self._offset :] + part
             self._offset = 0
         self._offset += size
@@ -186,7 +186,7 @@ class _ContentReader:
 
     def require_end(self) -> None:
         if self._offset < len(self._buffer) or any(self._parts):
-            raise InvalidBytes("sequence has more content than elements")
+            raise InvalidBytes("malformed snapshot: sequence has more content than elements")
 
 
 def _read_sort_actors(store: Fugue, firsts: list[int], edges: list[int], actors: list[int], names: Thaw) -> list[int]:
@@ -200,7 +200,7 @@ def _read_sort_actors(store: Fugue, firsts: list[int], edges: list[int], actors:
             number, position = divmod(first, len(actors))
             actor = names.index(rank)
             if actor == actors[position]:
-                raise InvalidBytes("sequence element has a redundant sort override")
+                raise InvalidBytes("malformed snapshot: sequence element has a redundant sort override")
             store.sorts_as[number << INDEX_BITS | actors[position]] = actor
         plain_edges.append(edge)
     return plain_edges
@@ -216,11 +216,11 @@ def _read_spans(
     if min(firsts) < width or 0 in sizes or not -SIZE_MAX < min(sizes) <= longest < SIZE_MAX:
         raise InvalidBytes("malformed run of sequence elements")
     if not set(range(2, 2 + 2 * width)).isdisjoint(edges):
-        raise InvalidBytes("run of sequence elements has an invalid parent")
+        raise InvalidBytes("malformed snapshot: run of sequence elements has an invalid parent")
     if AFTER_PREVIOUS in edges:
         for code, edge in zip(firsts, edges, strict=True):
             if edge == AFTER_PREVIOUS and code < 2 * width:
-                raise InvalidBytes("an actor's first element cannot have a predecessor")
+                raise InvalidBytes("malformed snapshot: an actor's first element cannot have a predecessor")
     elements = [code // width * ONE + actors[code % width] for code in firsts]
     parents = _read_edges(edges, elements, actors)
     ends = list(accumulate([size if size > 0 else 0 for size in sizes]))
@@ -270,7 +270,7 @@ def _by_number(store: Fugue, spans: list[Span]) -> dict[int, Iterable[Span]]:
             table = tables[span.first & INDEX_MASK]
             number = span.first >> INDEX_BITS
             if number >= len(table) or table[number] is not None:
-                raise InvalidBytes("sequence has unknown or duplicate elements")
+                raise InvalidBytes("malformed snapshot: sequence has unknown or duplicate elements")
             table[number] = span
         return {actor: filter(None, table) for actor, table in tables.items()}
     by_actor: dict[int, list[Span]] = {actor: [] for actor in store.authors}
@@ -295,12 +295,12 @@ def _fill_authors(store: Fugue, by_number: dict[int, Iterable[Span]]) -> None:
             first = span.first
             if first != expected:
                 if first < expected:
-                    raise InvalidBytes("sequence has duplicate elements")
+                    raise InvalidBytes("malformed snapshot: sequence has duplicate elements")
                 author.has_gaps = True
             expected = first + span.size * ONE
             spans.append(span)
         if not spans or expected >> INDEX_BITS > author.count + 1:
-            raise InvalidBytes("sequence elements do not match their operations")
+            raise InvalidBytes("malformed snapshot: sequence elements do not match their operations")
         author.fill(spans)
         author.has_gaps |= expected >> INDEX_BITS <= author.count
 
@@ -337,12 +337,12 @@ def _build_tree(store: Fugue, spans: list[Span]) -> None:
             children_at[inner_edge] = siblings if len(siblings) > 1 else rest
             _require_sorted(store, siblings)
     if in_order(children_at) != list(store.spans):
-        raise InvalidBytes("sequence elements are out of order")
+        raise InvalidBytes("malformed snapshot: sequence elements are out of order")
 
 
 def _require_sorted(store: Fugue, siblings: list[Span]) -> None:
     if any(store.rank(earlier) > store.rank(later) for earlier, later in pairwise(siblings)):
-        raise InvalidBytes("sequence elements are out of order")
+        raise InvalidBytes("malformed snapshot: sequence elements are out of order")
 
 
 def _is_in_order(spans: list[Span], children_at: Mapping[Edge, Any]) -> bool:

@@ -186,10 +186,10 @@ class Erase(Op):
         targets: Any = self.targets
         if type(targets) is int:
             if not 0 < targets < DISTANCE_MAX:
-                raise InvalidBytes("removal refers to an element that does not exist yet")
+                raise InvalidBytes("malformed change: removal refers to an element that does not exist yet")
             return
         if len(targets) % RANGE_FIELDS:
-            raise InvalidBytes("incomplete element range")
+            raise InvalidBytes("malformed change: incomplete element range")
         previous_end = (-1, 0, 0)
         for at in range(0, len(targets), RANGE_FIELDS):
             who, first_seq, first_offset, length, last_offset = targets[at : at + RANGE_FIELDS]
@@ -199,14 +199,14 @@ class Erase(Op):
             if who:
                 needs.see(who - 1, first_seq + length)
                 if first_seq < 1:
-                    raise InvalidBytes("element range starts before the first operation")
+                    raise InvalidBytes("malformed change: element range starts before the first operation")
             elif not length < first_seq < DISTANCE_MAX:
-                raise InvalidBytes("removal refers to an element that does not exist yet")
+                raise InvalidBytes("malformed change: removal refers to an element that does not exist yet")
             else:
                 first_seq = -first_seq  # a greater distance is an earlier operation
             # Ranges must ascend. Otherwise one operation could make a replica scan the sequence thousands of times.
             if (who, first_seq, first_offset) <= previous_end or (length == 0 and last_offset < first_offset):
-                raise InvalidBytes("element ranges are out of order")
+                raise InvalidBytes("malformed change: element ranges are out of order")
             previous_end = (who, first_seq + length, last_offset)
 
 

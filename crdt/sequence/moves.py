@@ -331,7 +331,7 @@ class MovableStore(SequenceStore):
             number, position = divmod(code, len(actors))
             author = self.authors[actors[position]]
             if not 0 < number <= author.count or (author.has_gaps and not author.has(number)):
-                raise InvalidBytes("reference to an unknown list element")
+                raise InvalidBytes("malformed snapshot: reference to an unknown list element")
             return number << INDEX_BITS | actors[position]
 
         return decode
@@ -359,7 +359,7 @@ class MovableStore(SequenceStore):
             original = decode(original_code)
             slot = decode(slot_code) if slot_code >= 0 else original
             if slot in self.slots or not 0 <= turn <= TURN_MAX or (turn and original in self.moved):
-                raise InvalidBytes("duplicate move of a list element")
+                raise InvalidBytes("malformed snapshot: duplicate move of a list element")
             if slot_code >= 0:
                 self.slots[slot] = original
             else:
@@ -369,7 +369,7 @@ class MovableStore(SequenceStore):
                 self.moved[original] = AppliedMove(turn, slot)
         for slot, original in self.slots.items():
             if original in self.slots or slot in self.slotless or original not in self.moved:
-                raise InvalidBytes("list element is visible at two positions")
+                raise InvalidBytes("malformed snapshot: list element is visible at two positions")
             for place in (original, slot):
                 if place != self.moved[original].slot and self.content_at(place) is not None:
-                    raise InvalidBytes("list element is visible at two positions")
+                    raise InvalidBytes("malformed snapshot: list element is visible at two positions")

@@ -363,7 +363,7 @@ class ListStore(MovableStore):
                     revived += 1
         self.thaw_moves(moves, decode, names)
         if objects and depth <= 0:
-            raise InvalidBytes("objects are nested too deeply")
+            raise InvalidBytes("malformed CRDT data: objects are nested too deeply")
         for code, kind, payload in objects:
             actor, seq, offset = self.id_of(decode(code))
             self.table().enter((self.names.names[actor], seq, offset), kind, payload, names, depth)
@@ -380,11 +380,11 @@ class ListStore(MovableStore):
             raw = self.content_of(name)
             is_live = self.table().shown(name) is not None
             if (raw is None and is_live) or (raw == REVIVED and not is_live):
-                raise InvalidBytes("nested object's visibility does not match its list element")
+                raise InvalidBytes("malformed CRDT data: nested object's visibility does not match its list element")
             if raw == REVIVED:
                 count -= 1
         if count:
-            raise InvalidBytes("visible list element lacks its nested object")
+            raise InvalidBytes("malformed CRDT data: visible list element lacks its nested object")
 
     # -- purging -----------------------------------------------------------------------------------------------------
 
@@ -415,7 +415,7 @@ def _check_marker(marker: bytes) -> None:
     try:
         kind = marker[1:].decode()
     except UnicodeDecodeError:
-        raise InvalidBytes("type name is not valid text") from None
+        raise InvalidBytes("malformed CRDT data: type name is not valid text") from None
     if kind and kind not in STORES:
         raise UnknownOperation("", 0, kind)
 

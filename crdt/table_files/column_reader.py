@@ -114,7 +114,7 @@ class ColumnReader:
         try:
             return from_json(cell, self.column.options)
         except RecursionError:
-            raise BadCell("it is nested too deeply", "correct it") from None
+            raise BadCell("the value is nested too deeply", "correct it") from None
 
     def _read_text(self, text: str) -> Value:
         if self.numbers and (self.column.kind != "any" or is_number(text.strip())):

@@ -56,7 +56,7 @@ class _Lines:
             yield from lines
             number += len(lines)
             if len(last) > ROW_CHARS_MAX:
-                problem = Problem(f"it has more than {ROW_CHARS_MAX:,} characters", "check that this is CSV", number)
+                problem = Problem(f"the line exceeds {ROW_CHARS_MAX:,} characters", "check that this is CSV", number)
                 raise BadFile([problem], unit="line")
         self.has_line_end = last.endswith(("\r", "\n"))
         yield last

@@ -44,7 +44,7 @@ class FileText:
     def blocks(self, stage: str = "") -> Iterator[str]:
         """Yield the text in blocks, from the start of the file."""
         name = self._encoding.removesuffix("-sig").upper()
-        problem = Problem(f"the file is {name}, but this line is not", "correct it, or save the file again")
+        problem = Problem(f"this line is not valid {name}, the file's encoding", "correct it, or save the file again")
         blocks = _decoded(self._source, self._encoding, problem, stage)
         for block in blocks:
             if first := block.lstrip("\ufeff"):
@@ -110,7 +110,7 @@ def _check_windows_text(source: Source, notices: list[str]) -> None:
         text = before + block
         if garbled := _GARBLED.search(text):
             line += text.count("\n", len(before), garbled.start())
-            found = f"it is not UTF-8, and in Windows-1252 it has {quoted(garbled[0])}"
+            found = f"the file is not UTF-8, and as Windows-1252 it contains {quoted(garbled[0])}"
             raise BadFile([Problem(found, OTHER_CODE_PAGE, line)], unit="line")
         if len(words) < WORDS_SHOWN and not block.isascii():
             words |= {"".join(sorted(set(word) - _ASCII)): word for word in _FOREIGN_WORD.findall(block)}
@@ -118,4 +118,4 @@ def _check_windows_text(source: Source, notices: list[str]) -> None:
         before = text[-OVERLAP:]
     # Other code pages also have the same bytes for other letters. Only a person can see that, from examples.
     examples = ", ".join(map(quoted, islice(words.values(), WORDS_SHOWN)))
-    notices.append(f"it is not UTF-8, and is read as Windows-1252; if {examples} is wrong, {OTHER_CODE_PAGE}")
+    notices.append(f"the file is not UTF-8, and is read as Windows-1252; if {examples} is wrong, {OTHER_CODE_PAGE}")

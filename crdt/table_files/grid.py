@@ -167,12 +167,12 @@ class _Body:
         # Even an empty cell too many counts: a separator in a value may have moved the others to the right.
         if len(cells) > len(self._header):
             remedy = "put quotes around a value that contains the separator, or add the column to the header"
-            return Problem(f"it has {len(cells)} cells, but the header has {len(self._header)}", remedy, number)
+            return Problem(f"the row has {len(cells)} cells, but the header has {len(self._header)}", remedy, number)
         if len(cells) < self._cells_min:
             remedy = "add the missing cells, which may be empty, or remove the row if it is not a record"
-            return Problem(f"it has only {len(cells)} of the header's {self._named[-1] + 1} cells", remedy, number)
+            return Problem(f"the row has only {len(cells)} of the header's {self._named[-1] + 1} cells", remedy, number)
         if cells == self._header:
-            return Problem("it repeats the header", "remove it", number)
+            return Problem("the row repeats the header", "remove it", number)
         if len(self._header) > len(self._named):
             for index, cell in enumerate(cells):
                 is_row_name = index == 0 and (self._is_numbered or self._named[0] == 0)

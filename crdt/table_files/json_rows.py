@@ -40,7 +40,7 @@ def read_json(text: FileText) -> Sheet:
     number = 0
     for number, value, _ in values("parsing"):
         if type(value) is not dict:
-            problems.add(Problem("this is not an object", FORM_REMEDY, number))
+            problems.add(Problem("expected a JSON object", FORM_REMEDY, number))
         elif not value.keys() <= first_rows.keys():
             first_rows |= {key: number for key in value if key not in first_rows}
             if len(first_rows) > KEYS_MAX:
@@ -152,7 +152,7 @@ class _Scanner:
 
     def _refuse_syntax(self, reason: str, position: int) -> NoReturn:
         self._advance(position)
-        text = f"this is not JSON ({reason}: character {self._column(position) + 1})"
+        text = f"invalid JSON ({reason}: character {self._column(position) + 1})"
         remedy = f"correct it; a row has at most {ROW_CHARS_MAX:,} characters"
         is_long = len(self._buffer) > ROW_CHARS_MAX
         raise BadFile([Problem(text, remedy if is_long else "correct it", self._line)], unit="line")

@@ -140,7 +140,7 @@ class RecordReader:
     def _lacks_fields(self, row: int, fields: Fields) -> bool:
         lacking = [at for at, column in self._header.columns.items() if column.is_required and column.key not in fields]
         for index in lacking:
-            self._refuse(row, index, "it is missing", "add it, or give the field a default")
+            self._refuse(row, index, "a required field is missing", "add it, or give the field a default")
         absent = [column.key for column in self._header.absent if column.is_required and column.key not in fields]
         if absent:
             text = f"no record with this id has the field {quoted(absent[0])}, and the file has no column for it"

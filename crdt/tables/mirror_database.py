@@ -145,7 +145,7 @@ class MirrorDatabase:
         notes = {}
         for part, stored in self.execute(select, (name,)).fetchall():
             if stored != _with_checksum(stored[4:]):
-                raise sqlite3.DatabaseError(f"its metadata entry {part!r} is damaged")
+                raise sqlite3.DatabaseError(f"the index metadata {part!r} is damaged")
             notes[part] = stored[4:]
         return notes
 

@@ -234,7 +234,7 @@ class Model:
         if value is None or form.kind == "choice" or (is_number and form.cls in (int, float)):
             return value
         if {form.cls, type(value)} == {date, datetime}:
-            raise InvalidValue(f"the field {name!r} is a {type_name(form.cls)}, so the limits of its range must be too")
+            raise InvalidValue(f"the range limits for the field {name!r} must have its type, {type_name(form.cls)}")
         if form.kind == "leaf" and type(value) is not form.cls:
             return _built(converter_of(form.cls).root, name, value)
         return value

@@ -112,7 +112,7 @@ def _read(outline: TypeOutline, plain: Value) -> Any:
     except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError) as wrong:
         raise wrong if isinstance(wrong, InvalidValue) else InvalidValue(str(wrong)) from None
     if not is_within:
-        raise InvalidValue(f"it is outside of {outline.limits}")
+        raise InvalidValue(f"the value violates the constraints {outline.limits}")
     return value
 
 
@@ -153,7 +153,7 @@ def _read_fields(fields: tuple[FieldOutline, ...], plain: dict[str, Value]) -> d
             if field.key in plain or field.default:
                 values[field.key] = _read(field.type, plain.get(field.key, *field.default))
             elif field.is_required:
-                raise InvalidValue("it is missing")
+                raise InvalidValue("a required field is missing")
         except InvalidValue as wrong:
             wrong.below(field.key)
             raise

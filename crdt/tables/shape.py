@@ -88,7 +88,7 @@ class ShapeBuilder:
         if get_origin(form.annotation) is Annotated:
             markers = (*markers, *get_args(form.annotation)[1:])
         if any(part is Unresolved for part in (form.annotation, *markers)):
-            raise InvalidValue("its annotation has an unknown name: define or import that at the top of the module")
+            raise InvalidValue("the annotation has an unknown name: define or import that at the top of the module")
         present = without_none(form)
         if present is not form:
             return self._shape(present, removable, markers)

@@ -78,7 +78,7 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
         if opcode == "ResultRow":
             width = second
     if not width:
-        raise InvalidValue(f"it selects nothing. {_READ_ONLY}")
+        raise InvalidValue(f"the statement selects nothing. {_READ_ONLY}")
     if any((key, "ROWID") in read and "ROWID" not in fields[key] for key in named):  # some builds would give NULL
         raise InvalidValue(f"no such column: rowid. {_known(fields, named, obstacles)}")
     tables = tuple(key for stub, key in stubs.items() if any(table == stub for table, _ in read))

@@ -38,7 +38,7 @@ class Grant(Op, tag=2):
     def check(self, needs: Needs) -> None:
         super().check(needs)
         if not -AMOUNT_MAX <= self.amount <= GRANT_MAX:
-            raise InvalidBytes("amount does not fit in 64 bits")
+            raise InvalidBytes("malformed CRDT data: amount does not fit in 64 bits")
 
 
 class Transfer(Op, tag=3):
@@ -55,7 +55,7 @@ class Transfer(Op, tag=3):
     def check(self, needs: Needs) -> None:
         super().check(needs)
         if not 0 <= self.amount <= AMOUNT_MAX or needs.named(self.to) == needs.own:
-            raise InvalidBytes("transfer has a negative amount, or the same sender and receiver")
+            raise InvalidBytes("malformed CRDT data: transfer has a negative amount, or the same sender and receiver")
 
 
 class Regrant(Grant, tag=33):
@@ -193,7 +193,7 @@ class Bounded(Number):
         except ValueError as wrong:
             raise InvalidValue(str(wrong)) from None
         if to == self._doc.actor:
-            raise InvalidValue("rights must be transferred to another actor")
+            raise InvalidValue("a bounded counter's rights must be transferred to another actor")
         self._require(amount)
         self._doc.seen(())  # drops the references of the previous operation
         transfer = Retransfer if self._is_spent() else Transfer
@@ -288,12 +288,12 @@ def _freeze_sums(sums: Sums, ranks: dict[int, int]) -> tuple[Any, ...]:
 def _thaw_sums(rank: int, plain: _FrozenSums, names: Thaw) -> Sums:
     seq, total, transfers = plain
     if len(transfers) % 2:
-        raise InvalidBytes("incomplete (receiver, amount) pair in transfers")
+        raise InvalidBytes("malformed CRDT data: incomplete (receiver, amount) pair in transfers")
     sent = {}
     for at in range(0, len(transfers), 2):
         receiver, amount = transfers[at : at + 2]
         if type(receiver) is not int:
-            raise InvalidBytes("transfer has an invalid receiver")
+            raise InvalidBytes("malformed CRDT data: transfer has an invalid receiver")
         sent[names.index(receiver)] = decode_total(amount)
     return Sums(names.dot(rank, seq) >> INDEX_BITS, decode_total(total), sent)
 

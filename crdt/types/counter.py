@@ -102,7 +102,7 @@ class CounterStore(RowStore):
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
         RowStore.check_row(plain, needs)
         if len(plain) > 2:
-            raise InvalidBytes("only a bounded counter can have rights")
+            raise InvalidBytes("malformed CRDT data: only a bounded counter can have rights")
 
     def freeze(self, names: Ranks, *, live: bool) -> Any:
         # Equal states must give equal bytes. Actor numbers differ between replicas, so rows are named and sorted by

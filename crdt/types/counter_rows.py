@@ -223,5 +223,5 @@ def decode_total(number: int | bytes) -> int:
     if type(number) is int:
         return number
     if not isinstance(number, bytes) or not 8 <= len(number) <= 24:
-        raise InvalidBytes("counter total is out of range")
+        raise InvalidBytes("malformed CRDT data: counter total is out of range")
     return int.from_bytes(number, "big", signed=True)

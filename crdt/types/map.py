@@ -66,7 +66,7 @@ class Delete(Op, tag=10):
     def check(self, needs: Needs) -> None:
         check_path(self.path, needs)
         if type(self.path) is tuple and type(self.path[-1]) is not str:
-            raise InvalidBytes("delete operation has no key")
+            raise InvalidBytes("malformed CRDT data: delete operation has no key")
         needs.seen(self.seen)
         check_totals(self.totals, needs)
 
@@ -263,7 +263,7 @@ class MapStore(Slots, Store):
 
     def thaw(self, plain: bytes | Entries, names: Thaw, depth: int) -> None:
         if depth <= 0:
-            raise InvalidBytes("objects are nested too deeply")
+            raise InvalidBytes("malformed CRDT data: objects are nested too deeply")
         if isinstance(plain, list):
             for key, kind, payload in plain:
                 self._enter_checked(key, kind, payload, names, depth)

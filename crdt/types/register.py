@@ -175,12 +175,12 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         for _, stamp, raw in writes:
             check_packed(raw)
             if not 0 <= stamp <= HLC_MAX:
-                raise InvalidBytes("timestamp does not fit in 63 bits")
+                raise InvalidBytes("malformed CRDT data: timestamp does not fit in 63 bits")
         if len(writes) == 1:
             self.last = writes[0]
             return
         if len({dot & INDEX_MASK for dot, _, _ in writes}) < len(writes):
-            raise InvalidBytes("register has two writes from the same actor")
+            raise InvalidBytes("malformed CRDT data: register has two writes from the same actor")
         self.writes = tuple(writes)
 
     def copy(self) -> RegisterStore:

@@ -74,26 +74,26 @@ def thaw(plain: bytes, names: Thaw, existing: Cells | None = None) -> Cells:
             single = _single(dots[2 * at : 2 * (at + PORTION)], names)
             cells.update(zip(elements[at : at + PORTION], single, strict=True))
         if len(cells) < len(elements):
-            raise InvalidBytes("duplicate set element")
+            raise InvalidBytes("malformed snapshot: duplicate set element")
         return cells
     at = 0
     for raw in elements:
         if at >= len(dots):
-            raise InvalidBytes("set element has no dot")
+            raise InvalidBytes("malformed snapshot: set element has no dot")
         first: Any = dots[at]
         at += 1
         if type(first) is int:
             if at >= len(dots) or type(dots[at]) is not int:
-                raise InvalidBytes("incomplete (actor, counter) pair")
+                raise InvalidBytes("malformed snapshot: incomplete (actor, counter) pair")
             cells[raw] = names.dot(first, dots[at])
             at += 1
         else:
             cell = as_cell(names.dots(first))
             if cell is None:
-                raise InvalidBytes("set element has no dot")
+                raise InvalidBytes("malformed snapshot: set element has no dot")
             cells[raw] = cell
     if at < len(dots) or len(cells) < len(elements):
-        raise InvalidBytes("set has dots that belong to no element")
+        raise InvalidBytes("malformed snapshot: set has dots that belong to no element")
     return cells
 
 
@@ -102,7 +102,7 @@ def _single(dots: list[Any], names: Thaw) -> list[Dot]:
     try:
         return names.each(dots[::2], dots[1::2])
     except TypeError:  # the column has a list where a number belongs
-        raise InvalidBytes("set element has no dot") from None
+        raise InvalidBytes("malformed snapshot: set element has no dot") from None
 
 
 def set_cell(cells: Cells, raw: bytes, cell: Cell | None) -> None:

@@ -45,7 +45,7 @@ class InsertText(Insert, tag=11):
             self.check_place(needs)
         size = len(self.content)
         if size > CHUNK and len(self.content.encode()) > VALUE_BYTES_MAX:
-            raise InvalidBytes("text length is out of range")
+            raise InvalidBytes("malformed change: text length is out of range")
 
 
 class EraseText(Erase, tag=12):

@@ -159,7 +159,7 @@ class Cutoffs:
         partial = sorted(title for title, _ in map(read_stream, streams))
         if partial:
             raise LookupError(
-                f"only some members hold {partial[0]!r}: copy it to a space without replicas, and drop it"
+                f"only some members hold the space {partial[0]!r}: copy it to a space without replicas, and drop it"
             )
         self._seal()
         ends = self._ends_in(namespace, {**heard, self._me: self.positions(self.authors(), self._me)})

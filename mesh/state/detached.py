@@ -42,8 +42,8 @@ PINS_MAX = 4  # versions of one space that are kept for forked children
 SAVED_BYTES_MAX = 4 << 20  # size of deleted blocks that a stopped space keeps in memory; beyond it, all go into a spool
 
 FORKED = (
-    "this process was forked from that of the node, which has replaced them on disk since. "
-    "Read them before the fork, or use a `Client` in this process"
+    "this process was forked, and the node in its parent has since replaced the records on disk. Read them before "
+    "the fork, or use a `Client` in this process"
 )
 STOPPED = (
     "its node has stopped, and the data directory was changed or damaged since. "

@@ -203,7 +203,7 @@ class OpenSpaces:
         await self._holders.ready(space._replica, deadline)
         if network.joining.state == "unreached" and not self._has_logged_offline:
             self._has_logged_offline = True
-            logger.warning("space %r has only what this node knows, since %s", space.name, UNREACHED)
+            logger.warning("space %r has only this node's local data, since %s", space.name, UNREACHED)
 
     def awaits_repair(self, replica: Replica) -> bool:
         return self._holders.awaits_repair(replica)

@@ -78,7 +78,7 @@ class Store:
         deletes = [(records.STORE, key, key + b"\0") for key in map(self._key, deleted)]
         size = sum(len(key) + len(value) for _, key, value in puts) + sum(len(key) for _, key, _ in deletes)
         if size > UPDATE_BYTES_MAX:
-            raise ValueRefused(f"a commit of a store may have at most {UPDATE_BYTES_MAX} bytes, this one has {size}")
+            raise ValueRefused(f"a store update must be at most {UPDATE_BYTES_MAX} bytes, got {size}")
         try:
             while not self._journal.has_capacity:
                 await self._journal.write([])

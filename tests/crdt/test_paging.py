@@ -215,7 +215,7 @@ def test_a_block_must_be_what_its_snapshot_says_and_where():
     with pytest.raises(InvalidBytes, match="snapshot's vector clock"):
         paging.check_blocks(honest.maps, {"ann": 20}, disk.get)
     bomb = msgspec.msgpack.encode((["0"], b"\1", zlib.compress(msgspec.msgpack.encode([bytes(50 << 20)]))))
-    with pytest.raises(InvalidBytes, match="malformed block"):
+    with pytest.raises(InvalidBytes, match=r"malformed block: (?!it is not the one|keys are out)"):
         paging.check_blocks({("m",): [first]}, doc.clock, lambda digest: bomb)
     unpaged = Document.load(honest.state, "observer")
     paging.check_maps(unpaged, honest.maps)

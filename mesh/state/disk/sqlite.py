@@ -185,7 +185,7 @@ class SqliteStorage:
                     f"{self._path} is corrupt, and nothing in it can be read. Restore a backup, or run `gossamer "
                     f"check --data {self._path.parent}`, which moves it aside: its peers then return its spaces"
                 )
-            log.warning("%s was damaged. What could be read is in a new file, and the old one is beside it", self._path)
+            log.warning("%s was damaged. Its readable records are in a new file, beside the old one", self._path)
             writer = self._connect()
         self._writer = writer
 

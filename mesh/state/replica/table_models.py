@@ -84,7 +84,7 @@ class TableModels:
             try:
                 self._files.write_models(msgspec.msgpack.encode(self._stored))
             except OSError as failure:
-                log.info("after a restart, SQL will know a table only once it is opened again: %s", failure)
+                log.info("cannot save table schemas, so SQL needs each table reopened after a restart: %s", failure)
 
     def close(self, *, saves: bool) -> None:
         if self._timer is not None:

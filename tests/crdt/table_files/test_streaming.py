@@ -77,9 +77,9 @@ def test_the_last_row_decides_how_the_first_is_read(monkeypatch: pytest.MonkeyPa
     ("last", "text"),
     [
         (b"0;b;1", "row 11, column 'no': row 2 has the id '0' too"),
-        (b"x;Total;9", "row 11, column 'value': it is the sum"),
+        (b"x;Total;9", "row 11, column 'value': the cell totals the rows"),
         (b"x;\xc3\xa9;1 \xe2\x82", "line 11: the file is UTF-8, but"),
-        (b"x;Wa\xb3\xeasa;1", "line 11: it is not UTF-8"),
+        (b"x;Wa\xb3\xeasa;1", "line 11: the file is not UTF-8"),
     ],
 )
 def test_a_problem_is_found_across_batches(last: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +92,7 @@ def test_a_problem_is_found_across_batches(last: bytes, text: str, monkeypatch: 
     ("content", "text"),
     [
         (b'place\n"' + b"x\n" * 500, "row 2: a cell begins with a quote"),
-        (b"place\n" + b"x" * 1000, "line 2: it has more than 100 characters"),
+        (b"place\n" + b"x" * 1000, "line 2: the line exceeds 100 characters"),
         (b'{"place": "' + b"x" * 1000 + b'"}', "a row has at most 100 characters"),
     ],
     ids=["an open quote", "a line", "an object"],

@@ -151,7 +151,7 @@ async def test_names_keys_and_sizes_are_checked_before_anything_is_written() -> 
             (store.put("k", bytes(UPDATE_BYTES_MAX)), "at most"),
             (
                 store.update({"a": bytes(UPDATE_BYTES_MAX // 2), "b": bytes(UPDATE_BYTES_MAX // 2)}),
-                "a commit of a store",
+                "a store update must be",
             ),
             (store.put("k", {1: object()}), "`object` is not supported"),
         ]

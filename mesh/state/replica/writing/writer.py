@@ -44,7 +44,7 @@ from mesh.transport.frame import SignedFrame, seal
 from mesh.trust.statements import is_own_space
 
 DELETE_S = 8.0  # guess: a flush waits this long for deletes to free a full volume
-STILL_FULL = "the disk is still full. The delete is stored once more is deleted, unless the node stops first"
+STILL_FULL = "the disk is still full, so the delete is not stored yet. Delete more data before the node stops"
 BUNDLE_AFTER_NS = 100 * MILLISECOND  # guess: by then all that was written at the same time has crossed a LAN
 
 
@@ -149,7 +149,7 @@ class LogWriter:
         if self.is_suspended and not self._state.is_collecting:
             raise closed(self._state.title)
         if self.is_stopping and not self._state.is_collecting:
-            raise Closed(f"space {self._state.title!r}", "its node is stopping, and hands it over")
+            raise Closed(f"space {self._state.title!r}", "the node is stopping, and accepts no more writes")
         if self._services.is_clone() and not is_own_space(self._state.title):
             raise read_only_clone(self._state.title)
         self._note_write()
