@@ -10,7 +10,7 @@ from mesh.cli import __main__ as cli
 
 
 def add_bench() -> None:
-    """The benchmarks use the public names, so ``mesh`` cannot import them."""
+    """Register ``gossamer bench``. The benchmarks use the public API, so ``mesh`` cannot import them."""
     from mesh.cli.commands.root import gossamer
 
     summary = "Measure this machine: each figure beside its reference."

@@ -1,4 +1,4 @@
-"""The types of the blocking form, for annotations: ``BlockingSpace`` is the ``Space`` of a ``with Node(…)`` block, and
+"""Types of the blocking API, for annotations: ``BlockingSpace`` is the ``Space`` of a ``with Node(…)`` block, and
 likewise for ``BlockingTaskHandle``, ``BlockingCounter`` and the others. ``BlockingTaskContext`` is the context of a
 task that is a plain ``def``."""
 

@@ -9,7 +9,7 @@ from gossamer.shadowing import require_ours
 
 @contextmanager
 def importing_extra(name: str) -> Iterator[None]:
-    """A block around the imports of ``gossamer.NAME``. Its extension and its extra have that name too."""
+    """Wrap the imports of ``gossamer.NAME`` to report a missing extra. Its extension and extra are also ``name``."""
     require_ours("mesh", "crdt")
     import_module("mesh.base.extensions").require(name, f"gossamer.{name}")
     try:

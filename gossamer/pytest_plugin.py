@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from gossamer.sim import World
 
 REPLAY = "replay"  # the title of a section
-FAULTS = "faults that took effect"  # another, with a line for each isolated world
+FAULTS = "faults that took effect"  # a section with a line for each isolated world
 REMARKS = "beside the verdict of the simulator"  # the title of a section
 REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 REMARKS_PER_TEST = 5
@@ -83,7 +83,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def world(request: pytest.FixtureRequest, gossamer_seed: int) -> Iterator[World[Any]]:
-    """A world of the seed asked for (0 otherwise). Leaving it fails as leaving a ``with World()`` does.
+    """A world with the selected seed (default 0). Its teardown makes the same checks as ``with World()``.
 
     The fixtures of a ``@scenario`` get that scenario's world, with its nodes.
     """

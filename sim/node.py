@@ -164,7 +164,7 @@ class SimNode(Generic[P]):
 
     @property
     def is_member(self) -> bool:
-        """Whether it ``answers`` as a node of the mesh. A host may run a program without one."""
+        """Whether the program is a responsive node of the mesh. A host may run a program without a node."""
         return self.answers
 
     @property

@@ -1,4 +1,4 @@
-"""The outcome of a scenario with one seed: what broke, where, and under which faults."""
+"""The outcome of a scenario with one seed: what failed, where, and under which faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is shown beside the verdict of a run: errors that were logged, and reasons to doubt a pass."""
+"""Formats the notes that accompany the result of a run: logged errors, and warnings about what was not tested."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class Scenario:
 
     @property
     def moral(self) -> str:
-        """The first paragraph of its docstring, as one line."""
+        """The first paragraph of the scenario's docstring, as one line."""
         first_paragraph, _, _ = (self.function.__doc__ or "").strip().partition("\n\n")
         return " ".join(first_paragraph.split())
 
@@ -133,7 +133,7 @@ class Scenario:
 
     @property
     def is_forked(self) -> bool:
-        """Whether the commands give each of its runs a process of its own."""
+        """Whether ``gossamer sim`` runs each seed of this scenario in a forked process."""
         return self.isolated and CAN_FORK
 
     def apart(self, work: Callable[[], T]) -> T:

@@ -149,7 +149,7 @@ class Trouble:
         return self._rule(OneWay(*_from_to(sender, receiver)))
 
     def flapping(self, one: Any, other: Any, *, down: float = 1.0, up: float = 1.0) -> Rule:
-        """Repeatedly cut the connection between two nodes for ``down`` seconds, and restore it for ``up`` seconds."""
+        """Repeatedly partition two nodes for ``down`` seconds, and reconnect them for ``up`` seconds."""
         shape = shapes.islands(names_of(one), names_of(other))
         clock = lambda: self.loop.now  # noqa: E731
         return self._rule(Flapping(shape.text, shape.pairs, round(down * 1e9), round(up * 1e9), clock))

@@ -1,4 +1,4 @@
-"""For a program that imports only ``crdt``, whose names are imported by name too."""
+"""The PyInstaller hook for programs that import only ``crdt``. It lists the modules that are imported lazily."""
 
 from PyInstaller.utils.hooks import collect_submodules
 

@@ -1,3 +1,3 @@
-"""``gossamer`` imports ``mesh`` by name, which PyInstaller cannot follow. The hook of ``mesh.compat`` has the rest."""
+"""The PyInstaller hook for ``gossamer``, which imports ``mesh`` lazily. The ``mesh.compat`` hook adds the rest."""
 
 hiddenimports = ["gossamer.shadowing", "mesh.compat"]

@@ -1,4 +1,4 @@
-"""Public names, extensions and drivers are imported by name, which PyInstaller cannot follow.
+"""The PyInstaller hook that bundles public names, extensions and drivers, all of which are imported lazily.
 
 The hook is for ``mesh.compat`` because our ``mesh`` always imports that, and a program's own ``mesh`` does not.
 """
@@ -7,7 +7,7 @@ from PyInstaller.utils.hooks import collect_data_files, collect_submodules, copy
 
 
 def _runs_in_a_node(module: str) -> bool:
-    """The suite for backends would bring pytest along, and a wheel has the second name of ``transport`` elsewhere."""
+    """Whether to bundle a module. The backend tests would pull in pytest, and wheels move the ``transport`` alias."""
     return not module.startswith(("mesh.extensions.gateway.backends.suite", "mesh.compat.transport_front"))
 
 

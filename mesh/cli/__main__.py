@@ -1,4 +1,4 @@
-"""Runs one command. Processes that a command starts use ``python -m mesh.cli``.
+"""The entry point of the command line. Child processes of a command run it as ``python -m mesh.cli``.
 
 This module has no slow top-level imports, so that signals are handled correctly from the start.
 """

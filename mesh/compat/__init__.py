@@ -1,1 +1,1 @@
-"""All that exists only for the programs and the data of earlier releases."""
+"""Backward compatibility with the programs and data of earlier releases."""

@@ -27,7 +27,7 @@ _NEED_THREAD = (asyncio.run, asyncio.Runner, asyncio.new_event_loop, asyncio.run
 _THREAD_METHODS = {"run_until_complete", "call_soon_threadsafe"}
 _WAITING_METHODS = {"sleep", "wait", "result", "acquire", "serve_forever"}
 _SQL_METHODS = {"execute", "executemany", "executescript", "cursor"}
-# These attributes of ``agent.node`` never wait, so they mean the same in both places.
+# These attributes of ``agent.node`` never wait, so they work the same on the loop and in a thread.
 _IMMEDIATE = {"name", "id", "members", "agents", "counter", "register", "set", "flag", "list", "text"}
 # These errors have no class or code of their own.
 _NO_LOOP = ("no running event loop", "There is no current event loop")
@@ -118,7 +118,7 @@ class GuessedHooks:
         return self._shares_thread_local(hook, used) or self._shares_connection(hook, used)
 
     def _shares_thread_local(self, hook: Hook, used: References) -> bool:
-        """Whether it uses a thread-local that has values in the loop's thread, or that it fills for other functions."""
+        """Whether the hook uses a thread-local with values in the loop's thread, or fills one for other functions."""
         variables = used.instances(threading.local)
         if any(vars(variable) for variable in variables):
             return True
@@ -129,7 +129,7 @@ class GuessedHooks:
         )
 
     def _shares_connection(self, hook: Hook, used: References) -> bool:
-        """Whether it opens a SQLite connection for other functions, which then have to run in the same thread."""
+        """Whether the hook opens a SQLite connection for other functions, which then have to run in the same thread."""
         if not used.has(sqlite3.connect) or used.names & {"check_same_thread", "close", "closing"}:
             return False
         signs = used.assigned | _SQL_METHODS
@@ -140,12 +140,12 @@ class GuessedHooks:
         return [references_of(other, with_async=True) for other in self._loop_functions() if other is not hook]
 
     def _uses_node_directly(self, used: References) -> bool:
-        """Whether it calls a node or its state other than through ``agent.node``. They refuse other threads."""
+        """Whether the hook calls a node or its state other than through ``agent.node``. They refuse other threads."""
         classes = {type(thing) for thing in used.objects.values() if issubclass(type(thing), self._node_classes)}
         return any(callable(getattr(cls, name, None)) for cls in classes for name in used.names)
 
     async def _has_bound_connection(self, used: References) -> bool:
-        """Whether it uses a SQLite connection that only this thread may use. One shows that only by refusing."""
+        """Whether the hook uses a SQLite connection that is bound to this thread. Only a failed call reveals that."""
         cursors = used.instances(sqlite3.Cursor)
         for connection in (*used.instances(sqlite3.Connection), *(cursor.connection for cursor in cursors)):
             if _is_usable(connection) and not await self._call(partial(_is_usable, connection)):

@@ -1,4 +1,4 @@
-"""Finds what the code of a function refers to, without running any of it.
+"""Finds the objects that a function refers to, by inspecting its bytecode without running it. ``hook_guess`` uses it.
 
 The search follows globals, closures, defaults, bound arguments, attributes and constant keys into the program's own
 plain functions and classes. It does not enter libraries, and it does not know which branches run.
@@ -38,7 +38,7 @@ class References:
     has_while: bool = False
 
     def has(self, *wanted: object) -> bool:
-        """Whether it refers to one of these objects."""
+        """Whether the function refers to any of these objects."""
         return any(id(thing) in self.objects for thing in wanted)
 
     def instances(self, cls: type[T]) -> list[T]:
@@ -73,7 +73,7 @@ def _package_of(function: Callable[..., Any]) -> str:
 
 
 def _is_of_program(function: FunctionType, package: str) -> bool:
-    """The program may be installed among the libraries, so its own package always counts."""
+    """Whether this is the program's own code. Its package always counts, since it may be installed among libraries."""
     own_package = str(function.__globals__.get("__name__")).partition(".")[0]
     if own_package in _OUR_PACKAGES:
         return False

@@ -1,4 +1,4 @@
-"""Modules with a second name that stays, and gives no warning. Importing this module makes those names work."""
+"""Permanent module aliases, which give no deprecation warning. Importing this module installs them."""
 
 from __future__ import annotations
 

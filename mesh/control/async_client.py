@@ -1,4 +1,4 @@
-"""The control socket from an event loop: for the page, the MCP gateway on standard input, and the demo."""
+"""An asyncio client of the control socket, for the dashboard, the stdio MCP gateway and the demo."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.control.socket_session import SocketSession
 
 
 class AsyncClient:
-    """Asks the node with this data directory. Each request uses its own connection, and has no time limit."""
+    """Sends requests to the node with this data directory. Each uses its own connection, and has no timeout."""
 
     def __init__(self, data: Path) -> None:
         self._data = data
@@ -31,7 +31,7 @@ class AsyncClient:
 
 
 class _LoopSession(SocketSession):
-    """Its socket does not block."""
+    """A ``SocketSession`` on a non-blocking socket, for use in an event loop."""
 
     async def _write(self, raw: bytes) -> None:
         await asyncio.get_running_loop().sock_sendall(self.socket, raw)

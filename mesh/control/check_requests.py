@@ -11,7 +11,7 @@ from mesh.core.scrub import ScrubExtension
 
 
 class Check(ControlStream, frozen=True, tag="check"):
-    """Verify and repair the node's data. An item for each loss that remains; a stream, since it has no time limit."""
+    """Verify and repair the node's data. Each remaining loss is an item of a stream, since streams have no timeout."""
 
     accept: bool = False
 

@@ -1,4 +1,4 @@
-"""The sessions of clients, inside a member."""
+"""The member's side of ``Client`` connections: it accepts sessions, limits them, and drains them at shutdown."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class ClientServer:
         self._refused = refused
 
     def fills(self) -> dict[str, Fill]:
-        """The clients, and the most requests and unsent bytes of one of them, each with its limit."""
+        """Return the usage and limit of clients, and of the requests and unsent bytes of the busiest client."""
         return {
             "clients": (len(self._sessions), CLIENTS_MAX),
             "client_requests": (max((len(each.channels) for each in self._sessions), default=0), REQUESTS_MAX),
@@ -40,7 +40,7 @@ class ClientServer:
         }
 
     def accept(self, link: Link) -> None:
-        """A client has proven the secret."""
+        """Open a session for a client that has authenticated."""
         if len(self._sessions) >= CLIENTS_MAX:
             self._refused.add()
             link.close("busy")
@@ -62,12 +62,11 @@ class ClientServer:
         return any(each.state == "alive" and each.status != "stopping" for each in others)
 
     async def drain(self, grace_s: float) -> None:
-        """Let calls finish."""
+        """Let the open requests finish before the node stops."""
         delaying = [task for task, (_, request) in self._responder.running.items() if request.delays_stop]
         if delaying:
             await asyncio.wait(delaying, timeout=grace_s)
 
     def close(self) -> None:
-        """End all sessions."""
         for each in [*self._sessions]:
             each.close()

@@ -1,4 +1,4 @@
-"""Finds the node on this machine that a command means, and asks it without an event loop."""
+"""The blocking client of the control socket, for commands. It also finds the local node that a command addresses."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ END = object()  # marks the end of a stream
 
 
 class Client:
-    """Asks the node with this data directory, and blocks. Raises ``NoNode`` if no node listens there.
+    """Sends blocking requests to the node with this data directory. Raises ``NoNode`` if no node listens there.
 
     Each request uses its own connection. None is repeated, since there is no other node to take it.
     ``timeout`` limits the wait for the start of a stream.
@@ -53,7 +53,7 @@ class Client:
         return _items(channel)
 
     def upload(self, do: str, items: Iterable[Any], /, *, wait: float, **fields: Any) -> Any:
-        """Like ``ask``, for a request that ``items`` follow."""
+        """Like ``ask``, but stream ``items`` to the node after the request."""
         with closing(SocketSession(self._data, self._timeout)) as session:
             channel = _upload(session, do, fields, items)
             session.socket.settimeout(wait)
@@ -81,7 +81,7 @@ class Client:
                 raise Unanswered("the node has not stopped yet", remedy) from None
 
     def close(self) -> None:
-        """End its streams."""
+        """Close the open streams."""
         for session in self._streams:
             session.close()
 
@@ -119,7 +119,7 @@ def _items(channel: Channel) -> Iterator[Any]:
 
 
 def _run(work: Awaitable[Any]) -> Any:
-    """The result of a coroutine of a ``SocketSession``."""
+    """Run a coroutine of a ``SocketSession``, which never suspends, and return its result."""
     try:
         next(work.__await__())
     except StopIteration as done:
@@ -209,7 +209,7 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
 
 
 def _without_paired_members(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """While the machine's node runs, it stands for the members that ``--paired`` has added."""
+    """Hide the members that ``--paired`` has added while this machine's main node runs, since it represents them."""
     from mesh.control.remembered import recall
 
     directories = {str(Path(status["data"]).resolve()) for status in found}
@@ -217,7 +217,7 @@ def _without_paired_members(found: list[dict[str, Any]]) -> list[dict[str, Any]]
 
 
 def _any(found: list[dict[str, Any]]) -> Client:
-    """Nodes of a mesh with one name may still be apart, such as those with different secrets."""
+    """Choose any node if all are in one mesh. An equal mesh name does not prove that, since secrets may differ."""
     client = Client(Path(found[0]["data"]))
     for _ in range(MEET_LOOKS):
         if {status["id"] for status in found} <= {member["id"] for member in client.ask("members", wait=5.0)}:

@@ -1,4 +1,4 @@
-"""Data directories of the nodes of this user, and which nodes are running."""
+"""Locates the data directories of this user's nodes, and their control sockets."""
 
 from __future__ import annotations
 

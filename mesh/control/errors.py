@@ -39,7 +39,7 @@ class NoNode(ControlError):
 
 
 class Refused(ControlError):
-    """The node answered with an error. ``kind`` is its class there."""
+    """The node responded with an error. ``kind`` is the name of that error's class."""
 
     def __init__(self, kind: str, text: str) -> None:
         for call, command in COMMANDS.items():
@@ -49,7 +49,7 @@ class Refused(ControlError):
 
     @staticmethod
     def of(value: list[Any]) -> Refused:
-        """For an error as ``error_values`` sends it. A command needs no class for it, and so need not import one."""
+        """Create one from an error as ``error_values`` encodes it, without importing that error's class."""
         _, kind, text, _ = value
         if kind == "NoSuchRequest":
             return UnknownRequest(text)

@@ -1,7 +1,7 @@
 """The control requests that export and import a space.
 
-The text travels in parts, and an import waits in a spool on disk. All work is done in short turns: writes on the loop,
-and the rest on a thread, with a frozen copy of the space. A report of progress has a ``stage``, ``done`` and ``total``.
+The text is sent in chunks, and an import is spooled to disk. All work is done in short time slices: writes on the loop,
+and the rest on a thread, with a frozen copy of the space. A progress report has a ``stage``, ``done`` and ``total``.
 """
 
 from __future__ import annotations
@@ -115,8 +115,8 @@ class _Import:
         self._node = node
         self._context = Process.of(node).context
         self._export = Export()
-        self._name = ""  # of the space
-        self._size = 0  # of the file
+        self._name = ""  # the name of the space
+        self._size = 0  # the size of the file
 
     async def check(self, parts: AsyncIterator[bytes]) -> Answers:
         context = self._context
@@ -176,7 +176,7 @@ class _Import:
                 yield doc
 
     async def _on_thread(self, stage: str, work: _Work) -> Answers:
-        """In turns, so that a cancelled import ends soon, and the node's own work for that thread does not wait."""
+        """Run steps on a thread in time slices, so that a cancel is quick, and the node's work there is not delayed."""
         turn = partial(_take_turn, work.steps(), self._context.clock)
         while not await _off_loop(self._context, turn):
             yield _report(stage, work.done, work.total)
@@ -197,12 +197,12 @@ async def _spooled(context: Context, parts: AsyncIterator[bytes]) -> Bytes:
 
 
 async def _off_loop(context: Context, work: Callable[[], T]) -> T:
-    """Even if it is cancelled, it waits for ``work``, which may be reading a frozen copy."""
+    """Run ``work`` on a thread. Wait for it even after a cancel, since it may be reading a frozen copy."""
     return await offloaded(context._env, work, Thread.LONG, to_end=True)
 
 
 def _take_turn(steps: Steps, clock: Callable[[], float]) -> bool:
-    """Returns whether the steps have ended."""
+    """Run steps for one time slice, and return whether they have ended."""
     deadline = clock() + TURN_S
     return all(clock() < deadline for _ in steps)
 

@@ -23,13 +23,13 @@ QUEUES: dict[str, tuple[Unit, str]] = {
 
 
 class AgentListing(Protocol):
-    """The agents that a client follows, if this node has the extension for them."""
+    """The list of agents that clients watch, which the agents extension supplies."""
 
     def by_key(self) -> Mapping[str, Any]:
-        """Those that the caller may see: dataclasses with the field ``node``, which is a ``Member``."""
+        """Return the agents that the caller may see, as dataclasses whose field ``node`` is a ``Member``."""
 
     def watch(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Call ``callback`` when they change. Returns a function that ends this."""
+        """Call ``callback`` when the agents change. Returns a function that unsubscribes."""
 
 
 class ClientsExtension(Extension):

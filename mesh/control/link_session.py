@@ -1,4 +1,4 @@
-"""A session over the link between a client and a member.
+"""Carries the control protocol over the network link between a client and a member.
 
 A message is split into frames, each of which begins with a byte that is 1 if more follow.
 """
@@ -29,7 +29,7 @@ async def changed(channel: Channel) -> None:
 
 
 class LinkSession(Session):
-    """It ends after ``silent_s`` without a sign of life. ``on_close`` receives it once it has ended."""
+    """A session on a link. It closes after ``silent_s`` without traffic, and is passed to ``on_close`` at its end."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class LinkSession(Session):
             self.queued_bytes -= len(self._outgoing.popleft()) - 1
 
     def _ping(self) -> None:
-        """Silence is counted in runs of this timer, so a process that was held up does not blame the other end."""
+        """Ping the peer. Silence is counted in timer ticks, so a process that was paused does not blame its peer."""
         self._silent += 1
         if self._silent > self._silent_max:
             self.close()

@@ -1,10 +1,10 @@
-"""Makes the cut for a statement that ends a right, from what the members that are online hold.
+"""Computes the cutoff for a revoked right: the position in each affected log up to which writes stay valid.
 
-This node alone would not do: it may have just started, or not hold a space, and all that it lacks would be undone.
-Law: unless it is forced, no cut is made while a member is silent that may hold confirmed writes beyond it.
+All online members are asked. This node may have just started, or not hold a space, and what it lacks would be undone.
+Unless forced, no cutoff is made while an unreachable member may hold confirmed writes beyond it.
 
-The authors may still be writing, so there are two rounds. The first decides whether a cut can be made. The second
-carries the administrator's notice: each member takes no more of these logs from its answer on.
+The authors may still be writing, so there are two rounds. The first decides whether a cutoff is safe. The second
+carries the administrator's signed notice, on which each member stops accepting writes to these logs.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ POSITIONS = "mesh/trust/positions"
 ASK_S = 2.0  # for the answers, and again for the frames that they name. Guess: a removal should not wait long
 LOOK_S = 0.05
 SPREAD_NS = 5 * SECOND  # guess: for a statement to reach the members while they still hold back
-ASKED_MAX = 64  # members at a time
+ASKED_MAX = 64  # members that are queried concurrently
 
 _PositionsRequest = tuple[list[bytes] | None, list[bytes], bytes]  # the authors, the offline members, a notice or b""
 _Answer = tuple[list[tuple[str, bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 42)]]], dict[str, list[bytes]]]
 
 
 class _Heard(NamedTuple):
-    """The answers by member, this node's included."""
+    """The responses of one round by member, including this node's own."""
 
     positions: dict[NodeId, list[Position]]
     met: dict[NodeId, dict[str, list[NodeId]]]
 
 
 class LogPositions:
-    """Asks the members, and answers them. A refusal is raised as ``NotSo``."""
+    """Collects the log positions of all members, and reports those of this node. Refusals raise ``NotSo``."""
 
     def __init__(self, context: Context) -> None:
         assert context.rights.admission is not None
@@ -57,7 +57,7 @@ class LogPositions:
         context.serve(POSITIONS, self._answer)
 
     async def cut(self, keys: Sequence[NodeId] | None, notice: bytes, *, force: bool) -> bytes:
-        """The cut of ``keys``; without any, that of all authors that are not invited to write."""
+        """Return the cutoff for the logs of ``keys``, or with None for all authors that are not invited to write."""
         trust = self._trust
 
         def ended(heard: _Heard) -> set[NodeId]:
@@ -111,7 +111,7 @@ class LogPositions:
         return [peer.id for peer in self._context.peers.values() if peer.is_present]
 
     def check_in_time(self, notice: bytes) -> None:
-        """Refuse unless members hold back for long enough that the announced statement reaches them."""
+        """Refuse unless the members block these logs for long enough that the announced statement reaches them."""
         if self._context.node._cuts().time_left_ns(self._read(notice)) < SPREAD_NS:
             raise NotSo(
                 "the command took so long that it might undo confirmed writes, and was stopped. "
@@ -124,8 +124,8 @@ class LogPositions:
         return notice
 
     async def _collect(self, keys: Sequence[NodeId] | None, raw: bytes, check: Callable[[_Heard], None]) -> _Heard:
-        """Both rounds, or without a notice the first. ``check`` sees only positions of the first, since an author is
-        soon ahead of members that hold back."""
+        """Run both rounds, or only the first if there is no notice. ``check`` sees only the positions of the first,
+        since an author soon gets ahead of the members that block its log."""
         context = self._context
         await context.wait_for("first member")
         first = await self._catch_up(keys, self._online(), b"")
@@ -164,8 +164,8 @@ class LogPositions:
         return role != "reader" or has_grant or trust.had_secret
 
     def _unmet(self, namespace: str, authors: Collection[NodeId], heard: _Heard) -> list[NodeId]:
-        """The members that may hold confirmed writes beyond the cut, in spaces that are on all members of a namespace.
-        There are none if the authors were met. A member that reports more than the cut will have is not met yet."""
+        """Return the members that may hold confirmed writes beyond the cutoff, in a namespace's non-partial spaces.
+        None do if the authors were met (``meetings.py``). A member that is ahead of the cutoff is not met yet."""
         ahead = {
             member
             for member, stream in self._context.node._cuts().beyond(authors, heard.positions)
@@ -204,7 +204,7 @@ class LogPositions:
         authors, offline, raw = msgspec.convert(request.body, _PositionsRequest)
         if raw:
             if (notice := Notice.read(raw, self._trust)) is None:
-                return None  # this member counts as silent
+                return None  # this member counts as unreachable
             self._context.node._cuts().hold_back(notice)
         keys = None if authors is None else [*map(NodeId, authors)]
         held = self._admission.positions(keys, request.sender)

@@ -1,6 +1,6 @@
-"""The machine's node: the data directory with which this user has paired last, on either side.
+"""Records this machine's main node, "the machine's node": the one with which this user last paired, on either side.
 
-The node of the service is recorded here too. It is usually the same.
+The node that is installed as a service is recorded here too. It is usually the same.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def record_machine_node(data: Path) -> None:
 
 
 def machine_node() -> Path | None:
-    """Its directory, or None if this machine is not paired."""
+    """Return the data directory of this machine's main node, or None if this machine is not paired."""
     with suppress(OSError, ValueError, ControlError):
         recorded = state_folder() / (state_folder() / RECORD).read_text("ascii").strip()
         if (recorded / KEY_FILE).exists():
@@ -60,7 +60,7 @@ def service_node() -> Path | None:
 
 
 def record_service_node(data: Path | None) -> None:
-    """Raises ``OSError``."""
+    """Record which node is installed as a service. Raises ``OSError``."""
     if data is None:
         remove(service_folder() / "node")
     else:

@@ -1,4 +1,4 @@
-"""Which members this node has been online with since it started.
+"""Tracks which members this node has met (been online with) since its start, so that a revocation loses no writes.
 
 ``confirm`` does not wait for a member that has left, has not joined yet, or is past its lease. So a node may lack any
 write from before its start. Once it has met a member, it has fetched what that one had, and counts for later writes.
@@ -23,7 +23,7 @@ def is_inside(trust: Trust, key: NodeId, namespace: str) -> bool:
 
 
 class Meetings:
-    """In a private namespace a meeting takes a link: an outsider reports who is online, and passes on no data."""
+    """The members met, by namespace. A private one requires a direct link, since outsiders pass on none of its data."""
 
     def __init__(self, context: Context, trust: Trust) -> None:
         self._context = context

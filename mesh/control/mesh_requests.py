@@ -43,7 +43,7 @@ class Changes(msgspec.Struct):
 
 
 def to_plain(value: Any) -> Any:
-    """A structure of these requests as plain values."""
+    """Convert a structure of these requests to plain values."""
     return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=bytes)
 
 
@@ -81,7 +81,7 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
 
 
 class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
-    """``Changes`` without members and agents. A client that was refused asks, since its stream may lag."""
+    """``Changes`` without members and agents. A client requests this after a refusal, since its stream may lag."""
 
     async def answer(self, node: CoreNode) -> Any:
         return to_plain(_with_rights(ClientsExtension.of(node).context, {}, {}))
@@ -93,7 +93,7 @@ def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, An
 
 
 def _stronger(context: Context) -> list[str]:
-    """See ``Changes``. A reader as client needs a writer too, which passes on its name and what its grants allow."""
+    """Compute ``Changes.stronger``. Even a reader client needs a writer member, to pass on its name and its grants."""
     guard = context.rights.guard
     trust = context.rights.trust
     if guard is None or trust is None or guard.actor == context.id:
@@ -113,7 +113,7 @@ def _stronger(context: Context) -> list[str]:
 
 def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     def essence(value: Any) -> Any:
-        """Without the round-trip time, which differs each time."""
+        """Return the fields to compare: all but the round-trip time, which always changes."""
         if isinstance(value, Member):
             return replace(value, rtt_ms=None)
         return value and replace(value, node=essence(value.node))

@@ -1,4 +1,4 @@
-"""The control requests about messages."""
+"""The control requests that send, publish and inspect messages, for commands and clients."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ NOTICED_MAX = 64  # past events that are kept for `gossamer doctor`; the oldest 
 
 
 class Process(Extension):
-    """What the process knows that runs a node for commands. ``ControlServer`` sets the attributes.
+    """The state of a node's process that control requests need. ``ControlServer`` sets the attributes.
 
     ``chaos`` allows the requests that inject faults. ``invitation`` has the settings to join as this node did.
     """
@@ -40,7 +40,7 @@ class Process(Extension):
         self.noticed: deque[dict[str, Any]] = deque(maxlen=NOTICED_MAX)
 
     def metrics(self) -> dict[str, float]:
-        """Those of all extensions."""
+        """Return the metrics of all extensions."""
         return {} if self._context is None else self._context.metrics.values()
 
     def standing(self) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""How a further member of a paired machine joins the mesh of the machine's node: ``paired=True`` and ``--paired``."""
+"""Implements ``paired=True`` and ``--paired``, by which further nodes join the mesh of this machine's main node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ANY_HOST = (ALL_INTERFACES, "0.0.0.0", "::")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PairedMesh:
-    """What such a member takes from the machine's node, whose directory is ``data``."""
+    """The settings that a paired member takes from this machine's main node, whose directory is ``data``."""
 
     data: Path
     mesh: str
@@ -88,7 +88,7 @@ def find_machine_node() -> Path | None:
 
 
 def paired_mesh(mesh: str | None = None) -> PairedMesh:
-    """That of this machine, which must be ``mesh`` if that is given. Raises ``Misused``."""
+    """Return the mesh that this machine is paired with, which must be ``mesh`` if that is given. Raises ``Misused``."""
     data = find_machine_node()
     if data is None:
         raise Misused(
@@ -136,7 +136,7 @@ def _own_address(listen: str | None) -> list[str]:
 
 
 def _same_interface(listen: str | None) -> str | None:
-    """A member is reachable on no more interfaces than the owner has chosen for the machine's node."""
+    """Choose a listen address that exposes a member on no more interfaces than this machine's main node."""
     if listen is None:
         return None
     host, _ = split_address(read_address(listen))

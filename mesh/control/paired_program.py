@@ -1,4 +1,4 @@
-"""What pairing means for a ``Node`` in a program."""
+"""Supports ``Node(paired=True)``, and warns about a ``Node`` that stays local on a paired machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ log = escaping_logger("gossamer.node")
 
 
 def mesh_for_program(mesh: str | None, data: str | PathLike[str] | None) -> PairedMesh:
-    """What ``Node(paired=True)`` joins. Raises ``ValueError``."""
+    """Return the mesh that ``Node(paired=True)`` joins. Raises ``ValueError``."""
     from mesh.control.paired_mesh import paired_mesh
 
     try:
@@ -31,7 +31,7 @@ def mesh_for_program(mesh: str | None, data: str | PathLike[str] | None) -> Pair
 
 
 def warn_if_paired() -> None:
-    """Call this when a node without a secret starts."""
+    """Suggest ``paired=True`` if this machine is paired. Call this when a node without a secret starts."""
     if (data := machine_node()) is not None:
         _warn_once(data)
 

@@ -56,7 +56,7 @@ class Pair(ControlStream, frozen=True, tag="pair"):
 
 
 class Pairing(Extension):
-    """Has the latest code of this node. It stays after its end, so that a late node learns the cause."""
+    """Holds this node's latest pairing code. An ended code is kept, so that a late node learns why it is refused."""
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -99,7 +99,7 @@ class Pairing(Extension):
         return self._code, self._events
 
     def withdraw(self, code: Code) -> None:
-        """The command that showed ``code`` has ended."""
+        """Cancel ``code``, because the command that showed it has ended."""
         code.close("withdrawn")
         if code is self._code and self._announcing is not None:
             self._lingering = self.context.call_later(LINGER_S, self._stop_announcing)
@@ -176,7 +176,7 @@ class _Exchange:
         conduit.send(core.offer)
 
     def refuse(self, reason: str) -> None:
-        """End it, unless it has ended."""
+        """Refuse the new node, unless the exchange has already ended."""
         if not self.has_ended:
             self._conduit.send(refused(reason))
             self._end(reason)

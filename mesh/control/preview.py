@@ -1,4 +1,4 @@
-"""The control request that shows what a dangerous request would lose."""
+"""The control request behind ``--dry-run``: it lists the data that a destructive request would lose."""
 
 from __future__ import annotations
 

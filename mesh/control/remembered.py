@@ -1,4 +1,4 @@
-"""What a data directory remembers for the next ``gossamer up`` or ``run``. No backup contains these files."""
+"""Saves a node's start options in its data directory, for the next ``gossamer up`` or ``run``. Backups omit them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
-    """``mesh`` and ``name`` are set if the directory was paired."""
+    """The saved start options of a data directory. ``mesh`` and ``name`` are set if it was paired."""
 
     secret_file: str | None = None  # absolute, or relative to the directory
     mesh: str = ""
@@ -50,7 +50,7 @@ class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def recall(data: Path) -> Remembered:
-    """What ``data`` remembers. That is nothing if it does not exist."""
+    """Read the options saved in ``data``. They are empty if the directory does not exist."""
     try:
         # Not msgspec's decoder: a path may have bytes that are not UTF-8.
         return msgspec.convert(json.loads((data / FILE).read_bytes()), Remembered)
@@ -93,7 +93,7 @@ def remember(data: Path, **changes: Any) -> None:
 
 
 def remember_pairing(data: Path, mesh: str, name: str, secret: str | None) -> None:
-    """``secret`` is None in a mesh with invitations. Raises ``OSError``."""
+    """Save the result of a pairing. ``secret`` is None in a mesh with invitations. Raises ``OSError``."""
     if secret is not None:
         write_private(data / PAIRED_SECRET, secret)
     remember(data, is_paired=True, mesh=mesh, name=name, secret_file=None if secret is None else PAIRED_SECRET)

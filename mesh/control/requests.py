@@ -32,14 +32,14 @@ CORE = (
 
 
 class Head(msgspec.Struct):
-    """What every request has. ``acting_for``: the caller for whom the page sends it to the control socket."""
+    """The fields of every request. ``acting_for`` is the user on whose behalf the dashboard sends it."""
 
     do: str
     acting_for: str = ""
 
     @staticmethod
     def of(raw: bytes) -> Head:
-        """Raises ``ValueError``."""
+        """Decode the common fields of a request. Raises ``ValueError``."""
         return decode_as(raw, Head)
 
 
@@ -69,7 +69,7 @@ def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
 
 
 def decode_as(raw: bytes, kind: type[S]) -> S:
-    """Raises ``ValueError``."""
+    """Decode a request whose class is known. Raises ``ValueError``."""
     try:
         return msgspec.msgpack.decode(raw, type=kind)
     except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:

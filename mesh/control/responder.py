@@ -1,4 +1,4 @@
-"""Answers control requests inside a node, with the rights of their callers, whichever session carries them."""
+"""Dispatches control requests inside a node, from clients and the control socket, and checks their callers' rights."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Responder:
                 channel.session.close()  # no answer will come, and a socket has no pings that would show it
 
     def _caller(self, request: ControlRequest, raw: bytes, client: NodeId | None) -> NodeId | str:
-        """Only the owner of the control socket may name a caller: it has all rights of the node already."""
+        """Identify the caller. Only the control socket's owner may act for another, since it already has all rights."""
         if client is None:
             return requests.Head.of(raw).acting_for or self._context.id
         if not request.for_clients:

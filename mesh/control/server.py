@@ -136,7 +136,7 @@ class _ServerSession(Session):
         self._writer = writer
 
     async def read(self, reader: asyncio.StreamReader) -> None:
-        """Take messages until one is too large."""
+        """Read messages, and stop at one that is too large."""
         while True:
             await self._writer.drain()  # a command that reads no answers gets no further ones
             (size,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))

@@ -21,13 +21,13 @@ import msgpack
 from crdt.core.root_errors import ValueRefused
 from mesh.control.errors import Refused
 
-WINDOW = 8  # items
+WINDOW = 8  # flow control: the most unread items on a channel
 PART_BYTES = 256 << 10  # part size for a file that is sent as items
 MESSAGE_BYTES_MAX = 256 << 20  # a whole space, dumped; larger values belong in blobs
 
 
 class Kind(IntEnum):
-    """What a message is."""
+    """The type of a message on a channel."""
 
     REQUEST = 0
     ITEM = 1
@@ -92,7 +92,7 @@ class Channel:
         self.session.send(self.number, Kind.ITEM, item)
 
     def close(self) -> None:
-        """Forget it. A request that is not answered yet is cancelled."""
+        """Close the channel. A request that has no response yet is cancelled."""
         if self.session.channels.pop(self.number, None) is not None and not self._has_ended:
             self.session.send(self.number, Kind.CANCEL, None)
 
@@ -124,7 +124,7 @@ class Channel:
         self.on_change()
 
     def fail(self, error: Exception) -> None:
-        """End it with ``error``, unless it has its result."""
+        """End the channel with ``error``, unless it already has its result."""
         if not self._has_ended:
             self._has_ended = True
             self._error = error
@@ -176,7 +176,7 @@ class Session(ABC):
             self.channels[number].receive(kind, value)
 
     def close(self) -> None:
-        """End it, and all its channels."""
+        """Close the session and all its channels."""
         if self.is_open:
             self.is_open = False
             for channel in [*self.channels.values()]:
@@ -186,7 +186,7 @@ class Session(ABC):
 
 
 def pack(message: Any) -> bytes:
-    """Raises ``ValueRefused`` if it is not MessagePack, or is too large."""
+    """Encode a value as MessagePack. Raises ``ValueRefused`` if that is impossible, or the result is too large."""
     try:
         raw: bytes = msgpack.packb(message)
     except (TypeError, ValueError, OverflowError) as wrong:
@@ -197,7 +197,7 @@ def pack(message: Any) -> bytes:
 
 
 def unpack(raw: bytes) -> Any:
-    """Raises ``ValueError`` if it is not MessagePack."""
+    """Decode MessagePack. Raises ``ValueError`` if the data is malformed."""
     try:
         with suppress(TypeError):  # a key is an array: the values of tasks may have tuples as keys
             return msgpack.unpackb(raw, strict_map_key=False)

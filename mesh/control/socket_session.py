@@ -32,7 +32,7 @@ _UNKNOWN_OUTCOME = (
 
 
 def frame(raw: bytes) -> bytes:
-    """An encoded message as it is on the socket."""
+    """Prefix an encoded message with its length."""
     return LENGTH.pack(len(raw)) + raw
 
 
@@ -63,7 +63,6 @@ class SocketSession(Session):
             raise NoNode(f"no node runs with the data directory {self._data}", "start one: gossamer up") from None
 
     async def request(self, do: str, fields: dict[str, Any]) -> Channel:
-        """Connect, and send the request."""
         try:
             raw = pack({**fields, "do": do})
         except ValueRefused as wrong:

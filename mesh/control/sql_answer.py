@@ -1,4 +1,4 @@
-"""The answer to the request "sql", as clients and commands read it. It imports little, so that a command starts fast.
+"""Decodes the response to the request "sql", for clients and commands. It imports little, so commands start fast.
 
 The first item is None. The second is a dict with the fields of ``SqlAnswer`` except ``rows``. Each further one is a
 part of the rows: MessagePack arrays, one after the other.

@@ -80,7 +80,7 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
     async def _next_result(self, space: Space, models: dict[str, TableModel]) -> Found:
         if self.seen is not None:
             if self.seen.state == _state_of(space):
-                # A run would be in vain now. For a statement that reads the time, each would even give a new result.
+                # Running the query now is useless. One that reads the time would even give a new result each time.
                 async with aclosing(space.watch()) as changes:
                     await anext(changes, None)
             await asyncio.sleep(PAUSE_S)
@@ -96,7 +96,7 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
         raise Closed("the query", "its node has stopped, or has closed the space")
 
     def _with_remedy(self, wrong: InvalidValue, space: Space, models: dict[str, TableModel]) -> InvalidValue:
-        """To a statement, a table without a model is unknown, although its user sees its records."""
+        """Add a remedy to "no such table": SQL cannot see a table without a model, even if it has records."""
         known = space._table_models() | models
         for key in stored_tables(space._doc):
             if key not in known and f"no such table: {key}.".casefold() in str(wrong).casefold():
@@ -129,7 +129,7 @@ def stored_tables(doc: Document) -> list[str]:
 
 
 def _state_of(space: Space) -> str:
-    """Equal clocks mean equal values, on any member."""
+    """Hash the vector clock of a space. Equal clocks mean equal values, on any member."""
     return hashlib.sha256(_encode(sorted(space.clock.items()))).hexdigest()
 
 

@@ -1,4 +1,4 @@
-"""The control requests about shared state."""
+"""The control requests that read and write the CRDT values of a space, for commands and clients."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Level: TypeAlias = Literal["one", "quorum", "all"]
 
 
 class OnDisks(Struct, frozen=True):
-    """A level with ``disks``. A node that does not know them refuses this, whereas it would ignore a further field."""
+    """A confirmation level with ``disks``. An older node rejects this type, whereas it would ignore a new field."""
 
     level: Level
     disks: Annotated[int, Meta(ge=1)]
@@ -57,7 +57,7 @@ class SpaceQuery(ControlQuery, frozen=True, kw_only=True):
         return space_need(self.space, "read")
 
     def content(self, node: CoreNode) -> AbstractAsyncContextManager[Space | Document]:
-        """An unknown space reads as empty. Opening it would make a misspelt name exist."""
+        """Return the content to read. An unknown space reads as empty, since opening it would create a misspelt one."""
         return node._borrow(self.space) if node._has_space(self.space) else nullcontext(Document("empty"))
 
 

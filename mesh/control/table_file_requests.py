@@ -1,6 +1,6 @@
 """The control requests that export and import a table. They carry plain records, since only the command has the model.
 
-All work in short turns, between which the node serves its peers. An import waits in a spool until it is complete.
+They work in short time slices, between which the node serves its peers. An import is spooled until it is complete.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
                 yield batch
 
     def _check_exists(self, doc: Document) -> None:
-        """A mistyped name must not give an empty file. A table whose records were all deleted still has its marks."""
+        """Refuse an unknown table, so that a typo gives no empty file. An emptied table still has its tombstones."""
         doc.target(self.table, MapStore, False)
         keys = list(doc.live_keys())
         if self.table in keys or doc.find((TABLE_MARKS + self.table,), MapStore) is not None:
@@ -191,7 +191,7 @@ class UpdateTable(ImportTable, frozen=True, tag="table-update"):
 
 
 class _Import:
-    """The records of one request, and how far they are."""
+    """The records of one import, and its progress."""
 
     def __init__(self, request: ImportTable, context: Context) -> None:
         self._request = request
@@ -291,7 +291,7 @@ class _Import:
 
 
 class Imports(Extension):
-    """Writes each import in a task of the node, so that it ends whole if its command is killed or the node stops."""
+    """Runs each import in a task of the node, so that it completes even if its command is killed or the node stops."""
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -299,7 +299,7 @@ class Imports(Extension):
         self._is_stopping = False
 
     def begin(self, job: _Import) -> asyncio.Future[Exception | None]:
-        """The result is the error that has ended it, or None."""
+        """Start writing an import. The result is the error that has ended it, or None."""
         if self._is_stopping:
             raise NotSo("the node is stopping; nothing was written")
         ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
@@ -365,7 +365,7 @@ async def _packed_records(doc: Document, key: str, ids: AsyncIterator[list[str]]
 
 
 async def _in_turns(items: Iterable[T], context: Context) -> AsyncIterator[list[T]]:
-    """Yields ``items`` in batches, and lets the loop run whenever the caller has worked on them for a turn."""
+    """Yield ``items`` in batches, and let the event loop run whenever the caller has used up a time slice."""
     batches = _Batches(items, context)
     while not batches.is_done:
         for batch in batches.for_one_turn():
@@ -374,7 +374,7 @@ async def _in_turns(items: Iterable[T], context: Context) -> AsyncIterator[list[
 
 
 class _Batches(Generic[T]):
-    """The cost of a record differs a hundredfold between tables. So batches grow from one item while they are quick."""
+    """Sizes batches adaptively, from one item up, since the cost of a record differs a hundredfold between tables."""
 
     def __init__(self, items: Iterable[T], context: Context) -> None:
         self._items = iter(items)

@@ -39,7 +39,7 @@ Count: TypeAlias = Annotated[int, Meta(ge=0)]
 
 CATCH_UP_S = 5.0  # how long a member waits for a write that the client has made at another one; as for `confirm`
 CATCH_UP_POLL_S = 0.02
-EXPIRED_IN_ONE_TURN = 1024  # records
+EXPIRED_IN_ONE_TURN = 1024  # records deleted before the event loop runs again
 
 
 class GivenTable(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ class GivenTable(msgspec.Struct, frozen=True):
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A table, as one client sees it. ``after``: the actor and the sequence number of that client's latest write."""
+    """The table that a request addresses. ``after`` is the actor and sequence number of the client's latest write."""
 
     space: Name
     key: Key
@@ -62,7 +62,7 @@ class Target(msgspec.Struct, frozen=True):
 
     @property
     def model(self) -> OutlinedModel:
-        """Raises ``InvalidValue``."""
+        """Build the model from its outline. Raises ``InvalidValue``."""
         if is_reserved(self.key):
             raise InvalidValue(f"the key {self.key!r} is reserved for gossamer: give the table another name")
         return outlined_model(self.outline)
@@ -72,7 +72,7 @@ class Target(msgspec.Struct, frozen=True):
         return tuple(name for name in self.index if name in self.model.columns)
 
     def rows(self, doc: Document) -> Rows:
-        """Raises ``InvalidValue``, and ``TypeClash`` if the key has no table."""
+        """Return the table's rows. Raises ``InvalidValue``, and ``TypeClash`` if the key holds another type."""
         return Rows(doc, self.key, self.model, self.indexed)
 
     def opened(self, node: CoreNode) -> AbstractAsyncContextManager[Space]:
@@ -110,11 +110,11 @@ class TableRead(ControlQuery, frozen=True, kw_only=True):
         return space_need(self.table.space, "read")
 
     def read(self, rows: Rows, space: Space | None) -> Any:
-        """The answer. An unknown space is None, and has no records."""
+        """Return the response. An unknown space is passed as None, and has no records."""
         raise NotImplementedError
 
     async def prepare(self, space: Space) -> None:
-        """Wait for what ``read`` would else do at once."""
+        """Do slow work in advance, which would otherwise block the event loop in ``read``."""
 
     async def answer(self, node: CoreNode) -> Any:
         if self.table.after is None and not node._has_space(self.table.space):
@@ -125,7 +125,7 @@ class TableRead(ControlQuery, frozen=True, kw_only=True):
 
 
 class GetRecord(TableRead, frozen=True, tag="table-get"):
-    """A list with the record, or an empty one."""
+    """Read one record. The response is a list, which is empty if the record does not exist."""
 
     id: str
 
@@ -134,7 +134,7 @@ class GetRecord(TableRead, frozen=True, tag="table-get"):
 
 
 class GetRecords(TableRead, frozen=True, tag="table-get-many"):
-    """Those of these records that exist, by id."""
+    """Read several records. The response has those that exist, by id."""
 
     ids: list[Key]
 
@@ -143,7 +143,7 @@ class GetRecords(TableRead, frozen=True, tag="table-get-many"):
 
 
 class GetAuthors(TableRead, frozen=True, tag="table-changed"):
-    """The name of a member and a time in milliseconds, by the key of a field. None if there is no such record."""
+    """Who last wrote each field of a record: a name and a time in ms, by field. None if there is no such record."""
 
     id: str
 

@@ -55,9 +55,11 @@ def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str
 
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
-    """How far members have the logs of ``keys``; without any, those of all authors that are not invited to write.
-    With ``namespace``, the further fields of its ``Privacy``. With ``force``, also if that may undo confirmed writes.
-    With a signed ``notice``, members take no writes beyond the cut until its statement arrives.
+    """Compute the log positions up to which writes stay valid when a right is revoked (see ``log_positions.py``).
+
+    Without ``keys``, this covers all authors that are not invited to write. With ``namespace``, it returns the further
+    fields of its ``Privacy``. ``force`` allows undoing confirmed writes. With a signed ``notice``, members accept no
+    writes beyond these positions until the revoking statement arrives.
     """
 
     for_clients = True
@@ -78,8 +80,8 @@ class Cut(ControlRequest, frozen=True, tag="trust.cut"):
 
 
 class Publish(ControlRequest, frozen=True, tag="trust.publish"):
-    """Add signed statements. The answer comes when they are on this node's disk.
-    With the ``notice`` of their cut, they are refused if that is too old."""
+    """Add signed trust statements, and respond when they are on this node's disk. They are refused if the ``notice``
+    that announced them is too old."""
 
     for_clients = True
     right = "reader"  # each statement carries the signature that authorizes it

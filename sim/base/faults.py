@@ -126,7 +126,7 @@ class Rule(Fault):
         return self._pairs is None or (sender, receiver) in self._pairs
 
     def severs(self, sender: str, receiver: str) -> bool:
-        """Whether the link is cut now, so that even packets in flight are lost."""
+        """Whether the link is partitioned now, so that even packets in flight are lost."""
         return False
 
     def judge(self, size: int, rng: Random) -> Verdict:
@@ -147,13 +147,13 @@ class Partition(Rule):
 
 
 class OneWay(Partition):
-    """Cuts one direction. Data still arrives in the other, but its acknowledgements are lost."""
+    """Blocks one direction. Data still arrives in the other, but its acknowledgements are lost."""
 
     kind = "one_way"
 
 
 class Flapping(Partition):
-    """A partition that repeats: the links are cut for ``down`` ns, and then work for ``up`` ns."""
+    """A partition that repeats: the links fail for ``down`` ns, and then work for ``up`` ns."""
 
     kind = "flapping"
 

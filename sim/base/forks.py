@@ -106,7 +106,7 @@ def _stop_child() -> None:
 
 
 def _serve(work: Callable[[], object], answer: IO[bytes]) -> NoReturn:
-    """The whole life of a child."""
+    """Do the work of a forked child, and exit."""
     exit_code = 1
     try:
         atexit._clear()  # those handlers clean up for the parent
@@ -155,7 +155,7 @@ def _is_library(name: str) -> bool:
 
 
 class _NotShared(BaseException):
-    """Aborts an import. It is no ``ImportError``, from which a library would conclude that the package is missing."""
+    """Aborts an import. From an ``ImportError``, a library would conclude that the package is missing."""
 
 
 class _OnlyShared:

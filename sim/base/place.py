@@ -42,7 +42,7 @@ def where(error: BaseException) -> str:
 
 
 def is_shipped_scenario(file: str) -> bool:
-    """Such a file is part of the simulator, but counts as the program under test."""
+    """Whether the file has built-in scenarios. It is part of the simulator, but counts as the program under test."""
     return file.startswith(str(_HERE)) and Path(file).parent.name == "scenarios"
 
 

@@ -42,7 +42,7 @@ class Planned:
 
     @property
     def is_aimed(self) -> bool:
-        """Whether it waits for an ``await`` of the app."""
+        """Whether this is a targeted fault, which waits for the app to reach an ``await``."""
         return self.parameters[1:2] == (AIMED,)
 
     def __str__(self) -> str:
@@ -72,7 +72,7 @@ class Broke:
 
     where: str
     text: str
-    at: float = 0.0  # seconds into the world
+    at: float = 0.0  # simulated seconds since the start
     trace_hash: str = ""
     unseed: str = ""  # a fingerprint of the random streams, from ``Seed.unseed``
 

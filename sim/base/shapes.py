@@ -12,12 +12,12 @@ from itertools import combinations
 from random import Random
 from typing import Any
 
-RING_MIN = 4  # in a smaller ring all nodes are neighbours, so nothing is cut
+RING_MIN = 4  # in a smaller ring all nodes are neighbours, so no link is blocked
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The shape of a network partition. ``pairs`` are the directed links (sender, receiver) that are cut."""
+    """The shape of a network partition. ``pairs`` are the directed links (sender, receiver) that are blocked."""
 
     text: str
     pairs: frozenset[tuple[str, str]]

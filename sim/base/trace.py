@@ -23,7 +23,7 @@ from zlib import crc32
 
 from sim.base.place import is_shipped_scenario
 
-ORIGIN_FRAMES = 4  # stack frames in the *origin* of a line, which shows the code that caused the event
+ORIGIN_FRAMES = 4  # stack frames in a line's origin, which shows the code that caused the event
 HASHED_LINES = 512  # the least number of lines that are hashed in one batch
 _TIME_AND_SOURCE = itemgetter(0, 1)
 _HERE = str(Path(__file__).parents[1])  # the simulator

@@ -1,1 +1,1 @@
-"""Faults drawn from the seed."""
+"""Random fault injection, which the seed makes reproducible."""

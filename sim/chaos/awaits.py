@@ -1,8 +1,8 @@
-"""Finds the places at which the app's own code waits, writes or sends, so that a fault can be injected there.
+"""Finds fault injection points, called places: the lines at which the app's own code waits, writes or sends.
 
-A fault at a random time seldom hits the millisecond between two writes. An *aimed* fault waits until the app reaches
-such a place, and then *strikes*. The chance of a place is per second and not per visit, so a rare ``await`` is hit
-about as often as one in a busy loop. The place is recorded, so a replay strikes there even without the other faults.
+A fault at a random time seldom hits the millisecond between two writes. A targeted fault waits until the app reaches
+such a place, and strikes there. The chance of a place is per second and not per visit, so a rare ``await`` is hit about
+as often as one in a busy loop. The place is recorded, so a replay strikes there even without the other faults.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class _Request(NamedTuple):
 
 
 class Traps:
-    """The aimed faults of a world that wait for their moment. The methods ``on_…`` are for ``SimLoop``."""
+    """The targeted faults of a world that have not struck yet. ``SimLoop`` calls the ``on_…`` methods."""
 
     def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed

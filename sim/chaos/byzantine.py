@@ -45,7 +45,7 @@ ONE_IN = 3  # "mutate" alters one in this number of relayed frames
 REPLAYED_MAX = 2000  # received frames that "replay" keeps; the oldest are dropped first
 REPLAY_EVERY_NS = 50 * MILLISECOND
 FLOOD_EVERY_NS = 20 * MILLISECOND
-FLOOD_FRAMES = 4  # at a time, each the first frame of a new log
+FLOOD_FRAMES = 4  # frames per burst, each the first frame of a new log
 FORGE_EVERY_NS = SECOND
 PURGE_EVERY_NS = 300 * MILLISECOND
 PURGE = {"text": PurgeText, "list": PurgeValues}
@@ -106,7 +106,6 @@ def every(world: World, node: SimNode, wait: int, act: Callable[[], None]) -> Ca
 
 
 def undo_all(*undos: Callable[[], None]) -> Callable[[], None]:
-    """Combine several functions that undo something into one."""
 
     def combined() -> None:
         for undo in undos:

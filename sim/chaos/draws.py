@@ -1,4 +1,4 @@
-"""Draws the faults of a run from its seed, before it begins.
+"""Generates the fault schedule of a run from its seed, before the run begins.
 
 Half the seeds draw a random subset of the fault classes (Groce et al. 2012: swarm testing), half use all of them:
 measured on toy protocols, each half finds bugs that the other misses. Each class draws from a stream of its own, so
@@ -101,7 +101,7 @@ FOR_GOOD = ("wipe", "death")  # a lost disk, and a machine that never restarts
 ON_REQUEST = (*FOR_GOOD, "failing_disk", "rot")
 SWIZZLE_LEAST_NS = 2 * SECOND  # a swizzle ends by itself, so it must be long enough to have an effect
 ONCE = frozenset({"wipe", "death"})  # at most one of each in a run, so that other nodes keep a copy of the data
-# These may have no effect: a crash point may not be reached, a disk may be empty, and a link may already be cut.
+# These may have no effect: a crash point may not be reached, a disk may be empty, and a link may already be down.
 MAY_MISS = frozenset({"point", "rot", "swizzle", *OF_CONNECTIONS})
 # These give the same trace on every Python. "busy" depends on the number of steps of a task, which differs by version.
 CORE = tuple(kind for kind in CLASSES if kind not in ("busy", "sigterm", *OF_CONNECTIONS))
@@ -252,7 +252,7 @@ def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
 def _draw_victims(world: World, aims: Aims) -> list[str]:
     rng = world.seed.stream("nemesis/victims")
     names = [node.name for node in world.nodes if _runs_an_app(node)]
-    # A real server has no lines to aim at, so it would be wasted as the only victim.
+    # A real server has no source lines to target, so it would be wasted as the only victim.
     apps = [name for name in names if name not in world._server_hosts or len(world.named(name).programs) > 1]
     return [rng.choice(apps or names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
 

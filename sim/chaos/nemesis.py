@@ -37,10 +37,10 @@ QUIET_NS = 2 * SECOND
 # A paused process reaches no line at which a fault could strike. So the run, and the aimed faults that still wait, last
 # at least for this time after the first long pause.
 OVERTIME_NS = QUIET_NS + 4 * SECOND
-# From an aimed crash until this time after its restart, no aimed crash hits another machine. That machine may be about
+# From a targeted crash until this time after its restart, no such crash hits another machine. That machine may be about
 # to observe the damage.
 WITNESS_NS = 2 * SECOND
-# An aimed pause beyond this is *long*. Only one is active at a time, so that the other machines can take over.
+# A targeted pause beyond this counts as long. Only one is active at a time, so that other machines can take over.
 LONG_PAUSE_S = 5.0
 SIGTERM_GRACE_S = 10.0  # until SIGKILL, as with `docker stop`
 
@@ -68,7 +68,7 @@ class Nemesis:
         self._recovering: dict[SimNode, int] = {}  # the end of ``WITNESS_NS`` for each
         self._failing_disks: dict[SimNode, list[Fault]] = {}
         self._stopping: set[SimNode] = set()  # the hosts whose programs have got SIGTERM, and still run
-        self._number = 0  # of the latest action
+        self._number = 0  # the number of the latest action
         self._began = 0  # when ``run`` was called; the times of the plan count from there
         self._traps = Traps(world.seed, world.loop.now)  # for aimed pauses, crashes and kills
         self._connection_traps = Traps(world.seed, world.loop.now)  # for aimed resets and stalls

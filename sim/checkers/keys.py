@@ -19,7 +19,7 @@ class Repeated(AssertionError):
 
 
 class Bookings:
-    """Sends requests and durable messages with keys. The handler *books* each key in a space of its node."""
+    """Sends requests and durable messages with keys. The handler records ("books") each key in a space of its node."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -68,6 +68,6 @@ def _note_bridges(world: World, space: str) -> None:
 
 
 def _logs(node: Any, space: str) -> dict[Any, Any]:
-    """The logs of one space, by origin."""
+    """Return the logs of one space, by origin."""
     replica = node._runtime.spaces._replicas.get(space)
     return {} if replica is None else replica.logs

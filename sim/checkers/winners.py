@@ -1,4 +1,4 @@
-"""Checks that a register never returns to a value that was seen and then overwritten.
+"""Checks that a last-writer-wins register never returns to a value that was seen and then overwritten.
 
 Timestamps may decide only between concurrent writes, even if a clock is years ahead.
 """

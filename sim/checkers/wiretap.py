@@ -20,7 +20,7 @@ _DEFLATED = re.compile(rb"\x78[\x01\x5e\x9c\xda]")  # the first two bytes of a z
 
 
 def mark(kind: str, number: int = 0) -> str:
-    """A value that a wiretap finds. It is also valid as a name."""
+    """Return a marker value that a wiretap detects. It is also valid as a name."""
     return f"canary_{kind}_{number}_"
 
 

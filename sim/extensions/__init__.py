@@ -1,4 +1,4 @@
-"""What the simulator knows about the features in ``mesh/extensions``. A folder is loaded only if its feature is."""
+"""Simulator support for the features in ``mesh/extensions``. A folder is loaded only if its feature is installed."""
 
 from functools import cache
 from importlib import import_module

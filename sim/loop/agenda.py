@@ -22,7 +22,7 @@ Mark = Upkeep | UpkeepCall
 
 
 class Agenda(NamedTuple):
-    """The marks of all upkeep timers, and the time of the first deadline."""
+    """The pending upkeep timers, such as heartbeats, and the time of the first real deadline."""
 
     marks: list[Mark]
     deadline: int

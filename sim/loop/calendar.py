@@ -1,7 +1,7 @@
-"""The priority queue of all timers and events in a simulated world.
+"""The priority queue of all timers and events in a simulated world: a calendar queue (Brown 1988).
 
-One heap of all the timers of a thousand nodes is slow: each step down misses the processor's cache. So only what is
-due soon is in the heap. The rest waits unsorted on pages, each for a stretch of time (a calendar queue, Brown 1988).
+One heap for the timers of a thousand nodes is slow, because each level misses the CPU cache. So only what is due soon
+is in the heap. The rest waits in unsorted buckets, called pages, each of which covers a span of time.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Calendar:
         return when
 
     def sweep(self) -> None:
-        """Remove the cancelled entries."""
+        """Remove the entries of cancelled timers."""
         # In place, because the running loop holds this list. A sorted list is a valid heap.
         self.near[:] = sorted(filter(is_live, self.near))
         swept = {page: [*filter(is_live, entries)] for page, entries in self._pages.items()}

@@ -216,7 +216,7 @@ class SimLoop(IsolatedLoop):
             self._ready.append(handle)
 
     def run_in_executor(self, executor: object, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
-        """A loop outside of a ``World`` has no threads, so it does the work itself, a little later."""
+        """Run the work on this loop after a short delay, since a loop outside of a ``World`` has no threads."""
 
         async def later() -> T:
             await asyncio.sleep(THREAD_S)

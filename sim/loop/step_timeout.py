@@ -1,4 +1,4 @@
-"""Ends a callback that runs for too long, since virtual time stands still meanwhile."""
+"""A watchdog that interrupts a callback which uses too much CPU time, since virtual time stands still meanwhile."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from mesh.transport.system.cpu_timer import start_cpu_timer
 from sim.base.errors import NotSimulated
 from sim.base.forks import repeat_in_parent
 
-STEP_CPU_S = 5.0  # processor seconds between two checks; a usual step takes a millisecond
+STEP_CPU_S = 5.0  # CPU seconds between two checks; a usual step takes a millisecond
 REPLAY_SPEEDUP = 10  # shrinking repeats a stuck run hundreds of times, so those runs are checked this much more often
 
 

@@ -1,4 +1,4 @@
-"""Keeps the errors that fail a run at its end, although they did not stop it."""
+"""Collects the unhandled errors that did not stop a run, so that they fail it at its end."""
 
 from __future__ import annotations
 

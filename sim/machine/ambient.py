@@ -108,7 +108,7 @@ class Ambient:
 
     @property
     def thread(self) -> int:
-        """The thread that has the turn; 0 while real work is done, such as the import of a library."""
+        """The simulated thread that is running; 0 during real work, such as the import of a library."""
         return self._loop.thread
 
     def read(self, clock: int) -> int:

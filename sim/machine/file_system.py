@@ -1,4 +1,4 @@
-"""The files of a host in ``World(disks=True)``."""
+"""The simulated file system of a host in ``World(disks=True)``, which loses unsynced changes in a power cut."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host's own copy of the working directory. It is kept in a temporary folder, and made only as far as it is used.
+"""A host's private copy of the working directory. It is kept in a temporary folder, and is filled lazily.
 
 When a host first enters a folder of the project, its copy gets an empty folder for each folder, and a placeholder for
 each file. A placeholder has the size, mode and times of its file, and gets the content when that is needed. So the

@@ -257,7 +257,7 @@ class Network:
             self._waves.setdefault(when, []).append((sender, recipients[first::WAVES], f"{text} wave {first}"))
 
     def _waves_arrive(self, source: Source) -> None:
-        """Deliver the due datagrams machine by machine, so that a node's data stays in the processor's cache."""
+        """Deliver the due datagrams machine by machine, so that a node's data stays in the CPU cache."""
         arrived: defaultdict[Machine, list[Callable[[], None]]] = defaultdict(list)
         for sender, recipients, text in self._waves.pop(self.loop.now):
             self.trace.record(self.loop.now, f"{sender.name}>all", f"heard {text}")

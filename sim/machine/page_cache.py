@@ -79,7 +79,7 @@ class PageCache:
             self.before_change(status.st_ino)
 
     def before_change(self, number: int) -> None:
-        """The content of the file with this inode number is about to change. Write-back needs no timer this way."""
+        """Note that the file with this inode number is about to change. Write-back is applied here, without a timer."""
         if (inode := self._inodes.get(number)) is None:
             return
         if self._is_written_back(inode.dirty_since) and self._find(number, inode):
@@ -99,7 +99,7 @@ class PageCache:
         self._add(f"the creation of {self._name(real)}", [real], stored_by, lambda _: self._unlink(real))
 
     def truncated(self, number: int, size: int) -> None:
-        """The file with this inode number has been cut to ``size``."""
+        """Record that the file with this inode number was truncated to ``size``."""
         if (inode := self._inodes.get(number)) is not None:
             inode.untruncated = min(inode.untruncated, size)
 

@@ -1,4 +1,4 @@
-"""Replaces the functions of SQL that read the real clock or draw real random numbers."""
+"""Replaces SQLite's date, time and random functions with ones that use the simulated clock and the seed."""
 
 from __future__ import annotations
 

@@ -161,7 +161,7 @@ class Flow:
             self._loop.at(at, partial(self._on_part, packet, part_ns, arrives), self.path.source)
 
     def _on_part(self, packet: Packet, part_ns: int, arrives: int) -> None:
-        """Let the receiver notice a part of ``packet``, unless the path is cut or an earlier packet is late."""
+        """Let the receiver notice a part of ``packet``, unless the path is down or an earlier packet is late."""
         if packet not in self.flying:
             return  # it was recalled
         if self.flying[0] is packet and not self.path.severed():
@@ -231,7 +231,7 @@ class Flow:
         self.path.network.holding.pop(self, None)
 
     def _arrive(self) -> None:
-        """Handle the arrival of the oldest packet in flight. If the path is cut by now, all in flight are lost."""
+        """Handle the arrival of the oldest packet in flight. If the path is down by now, all in flight are lost."""
         is_cut = self.path.severed() if self._network.rules else not self.path.receiver.powered
         if is_cut:
             packets = self.recall()

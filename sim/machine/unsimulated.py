@@ -1,4 +1,4 @@
-"""Warnings about what works in a world without being simulated: real files, and drivers that do their I/O in C."""
+"""Warns about I/O that works in a world but bypasses the simulation: real files, and drivers written in C."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SYSTEM_FILES = ("/dev/", "/etc/", "/proc/", "/sys/", "/usr/share/", "/usr/lib/"
 
 
 def drivers() -> Iterator[ModuleType]:
-    """Yield each such driver that is imported. All have a function ``connect``."""
+    """Yield the imported drivers that do their I/O in C. All have a function ``connect``."""
     return (sys.modules[name] for name in _DRIVERS if hasattr(sys.modules.get(name), "connect"))
 
 

@@ -1,1 +1,1 @@
-"""What a simulated process has of its own: threads, event loops, signals and modules."""
+"""Simulates operating system processes in one interpreter, each with its own threads, loops, signals and modules."""

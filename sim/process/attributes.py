@@ -1,4 +1,4 @@
-"""Attributes of shared objects, such as ``sys.stdout`` or a logger's level, that have another value in one process."""
+"""Gives a simulated process its own values for shared attributes, such as ``sys.stdout`` or a logger's level."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the program of a host is named: a function, ``"module:function"``, a module, or a script."""
+"""Resolves the program of a simulated host: a function, ``"module:function"``, a module, or a script."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def _call(main: Callable[[], object]) -> None:
 
 
 def _run_script(script: Path) -> None:
-    """As ``python script`` does. ``runpy`` would remove the module while threads of the script still run."""
+    """Run a file as ``python script`` does. ``runpy`` would remove the module while its threads still run."""
     module = sys.modules["__main__"] = ModuleType("__main__")
     module.__file__ = str(script)
     sys.path.insert(0, str(script.parent))

@@ -228,7 +228,7 @@ class ProcessLoop(SocketLoop, IsolatedLoop):
             super().call_exception_handler(context)
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """An error that the program has not handled fails the run."""
+        """Fail the run for an error that the program has not handled."""
         error = context.get("exception")
         if error is None or is_unwanted_result(context):
             super().default_exception_handler(context)  # a warning, such as of a session that was not closed
@@ -294,7 +294,7 @@ def _get_loop(scheduler: Scheduler, _: Function, policy: object) -> asyncio.Abst
 
 @stand_in(asyncio, "set_event_loop_policy")
 def _keep_policy(_: Scheduler, __: Function, policy: object) -> None:
-    """A program that asks for uvloop gets the simulated loop all the same."""
+    """Ignore a new event loop policy, so that a program that asks for uvloop still gets the simulated loop."""
 
 
 @stand_in(asyncio.Runner, "_lazy_init")

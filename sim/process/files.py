@@ -1,4 +1,4 @@
-"""Opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time.
+"""Simulates opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time.
 
 Each function with ``@stand_in`` replaces one of Python's (``stand_ins.py``). The I/O itself is real. In
 ``World(disks=True)`` it goes to the host's own folder, and is recorded in its ``PageCache``, so that a power cut can

@@ -24,7 +24,7 @@ def _refuse(why: str, /, *_: object, **__: object) -> None:
 
 
 def _in_real_time(name: str, why: str, scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
-    """This works on the real clock, and tests of 0.5 may rely on that. So only an isolated world refuses it."""
+    """Refuse a call that uses the real clock, but only in an isolated world, since tests for 0.5 may rely on it."""
     if scheduler.is_isolated:
         raise NotSimulated(why)
     if REPLACEMENTS.running is not None:
@@ -54,7 +54,7 @@ def _open_channel(scheduler: Scheduler, original: Function, channel: object, tar
 
 
 def _use_reactor(_: Scheduler, original: Function, reactor: Any, *args: Any, **options: Any) -> Any:
-    """A reactor that has a poller of the real system would never see a simulated socket."""
+    """Refuse a Twisted reactor that uses a real poller, since it would never see a simulated socket."""
     poller = getattr(reactor, "_poller", None) or getattr(reactor, "_kq", None)
     if type(poller).__module__ == "select":
         raise NotSimulated(_TWISTED)
@@ -77,7 +77,7 @@ _ENTRIES: tuple[tuple[str, str, str, Function], ...] = (
 
 
 def refuse_foreign_loops() -> None:
-    """Guard those of the libraries that have been imported so far."""
+    """Install these guards in the libraries that have been imported so far."""
     for module, kind, names, function in _ENTRIES:
         if module in sys.modules:
             owner = getattr(sys.modules[module], kind, None) if kind else sys.modules[module]

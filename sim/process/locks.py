@@ -111,7 +111,7 @@ def _is_of_app(file: str) -> bool:
 
 
 def _is_of_tracer(lock: object) -> bool:
-    """The tracer of coverage.py takes its lock from C, so the caller seems to be the app."""
+    """Whether coverage.py's tracer owns the lock. It takes it from C, so the caller appears to be the app."""
     acquire = getattr(sys.gettrace(), "lock_data", None)
     return getattr(acquire, "__self__", None) is lock
 

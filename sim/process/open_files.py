@@ -37,7 +37,6 @@ class RecordLock(NamedTuple):
 
 
 class OpenFiles:
-    """The files of one process."""
 
     def __init__(self, process: Process) -> None:
         self.disk = process.machine.files

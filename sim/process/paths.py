@@ -1,4 +1,4 @@
-"""The functions of ``os`` that take a path. On a host with a disk, they get the path in its own folder.
+"""Replaces the functions of ``os`` that take a path, to redirect a host with a disk to its private folder.
 
 ``open``, ``pathlib``, ``shutil`` and ``tempfile`` are built on them. A call that changes a file is also a place at
 which a fault may strike, if the host has a disk.
@@ -45,12 +45,12 @@ class Target(NamedTuple):
 
     @property
     def name(self) -> str:
-        """How warnings and reports name it."""
+        """The file's name in warnings and reports."""
         return os.fsdecode(self.given) if self.disk is None else self.disk.folder.name_of(self.real)
 
     @property
     def is_data(self) -> bool:
-        """Whether it belongs to the app, and is no code or file of the system."""
+        """Whether the file is the app's data, rather than code or a system file."""
         return self.disk is not None or (not isinstance(self.given, int) and is_data(os.fsdecode(self.given)))
 
 

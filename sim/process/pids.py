@@ -1,4 +1,4 @@
-"""The ids of isolated processes. A process sees only those of its own machine, and is alone in its process group."""
+"""Simulated process ids. An isolated process sees only those of its own machine, and is alone in its process group."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _get_parent(_: Scheduler, __: Function) -> int:
 
 @isolated_stand_in(os, "setsid", "setpgrp", "setpgid", "register_at_fork")
 def _ignore(_: Scheduler, __: Function, *args: object, **options: object) -> None:
-    """A process leads its group already, and never forks."""
+    """Do nothing, since a simulated process already leads its group, and never forks."""
 
 
 def _real_pid(scheduler: Scheduler, pid: int) -> int:

@@ -27,7 +27,7 @@ from sim.process.stand_ins import Function, stand_in
 
 # Each seed picks one of these as the chance of a switch at a call. The hook slows all calls, so many seeds go without.
 CHANCES = (0.0, 0.0, 0.0, 0.05, 0.2, 0.5)
-# Between two waits of a thread. Beyond either limit it runs undisturbed, so that a computation takes no virtual time.
+# Limits between two waits of a thread. Beyond them it is not preempted, so that a computation takes no virtual time.
 SWITCHES_MAX = 20
 CALLS_MAX = 10_000
 # No thread is switched below these. How often they run depends on hashes, log handlers and earlier imports.

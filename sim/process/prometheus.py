@@ -17,7 +17,7 @@ _hosted: set[str] = set()
 
 
 def forget_hosted_metrics() -> None:
-    """A new world begins."""
+    """Forget the metrics of earlier hosts. Call this when a new world begins."""
     _hosted.clear()
 
 

@@ -1,4 +1,4 @@
-"""``fcntl.lockf`` between the processes of a host. The real kernel sees one process, so it would grant every lock."""
+"""Simulates ``fcntl.lockf`` among a host's processes. The real kernel sees one process, and would grant every lock."""
 
 from __future__ import annotations
 

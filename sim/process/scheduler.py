@@ -1,10 +1,10 @@
-"""Runs the threads of simulated processes one at a time.
+"""Runs the threads of simulated processes one at a time, in an order that the seed decides.
 
-A thread runs until it blocks. When it can continue, it gets its turn after a short delay that the seed draws, so the
-seed decides the order of threads. No virtual time passes during a turn.
+A thread runs until it blocks, which is called its turn. When it can continue, it gets its next turn after a short
+random delay. No virtual time passes during a turn.
 
 The main thread of each process is a greenlet on the test's thread, since libraries expect ``threading.main_thread()``
-there. Any other is a real thread that waits at a gate, so thread-locals and the thread checks of C drivers work.
+there. Any other is a real thread that waits on a lock, so thread-locals and the thread checks of C drivers work.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class Scheduler:
             thread.block()
 
     def _count_poll(self) -> None:
-        """A loop around ``select`` may spin until another thread releases a lock, so it must not keep the turn."""
+        """Preempt a thread that keeps polling. It may spin on ``select`` until another thread releases a lock."""
         thread = self.current
         if thread is None or self.is_closed:
             return
@@ -204,7 +204,7 @@ class SimThread:
 
     @property
     def is_runnable(self) -> bool:
-        """Whether it only waits for its turn."""
+        """Whether the thread is ready, and only waits to be scheduled."""
         return self._is_woken and not self.has_ended
 
     @property
@@ -214,7 +214,7 @@ class SimThread:
 
     @property
     def blocked_at(self) -> FrameType | None:
-        """Its innermost call, as another thread sees it."""
+        """The thread's innermost stack frame, as another thread sees it."""
         raise NotImplementedError
 
     def wake(self, after_ns: int | None = None) -> None:
@@ -244,7 +244,7 @@ class SimThread:
         self.take_turn()
 
     def take_turn(self) -> None:
-        """Run it until it blocks or ends."""
+        """Run the thread until it blocks or ends."""
         self.scheduler.current = self
         self.polls = 0
         try:
@@ -292,7 +292,7 @@ class SimThread:
         self.run_interruptions()
 
     def block(self) -> None:
-        """End its turn, and return after the next ``wake``."""
+        """Suspend the thread, and return after the next ``wake``."""
         self.give_way()
         on_wait = self.scheduler.loop.on_wait
         if on_wait is not None and self.process is not None:
@@ -307,7 +307,7 @@ class SimThread:
             self.interruptions.pop(0)()
 
     def give_way(self) -> None:
-        """Like ``block``, but no fault is aimed at this wait, and no signal handler runs."""
+        """Like ``block``, but no fault targets this wait, and no signal handler runs."""
         if self._hook is not None:
             self.set_hook(None)
         if not self.scheduler.is_closed:
@@ -376,7 +376,7 @@ class SimThread:
         raise NotImplementedError
 
     def _abandon(self) -> None:
-        """End it without unwinding its calls."""
+        """End the thread without unwinding its stack."""
         raise NotImplementedError
 
 
@@ -535,18 +535,18 @@ class OsThread(SimThread):
         return sys._current_frames().get(self.thread.ident or 0)
 
     def _is_debugged(self) -> bool:
-        """Whether a debugger may have stopped it. ``breakpoint()`` traces only the thread that calls it."""
+        """Whether a debugger may have stopped the thread. ``breakpoint()`` traces only the thread that calls it."""
         frame = self.blocked_at
         calls = () if frame is None else _calls(frame)
         return sys.gettrace() is not None or any(call.f_globals.get("__name__") == "bdb" for call in calls)
 
     def _place(self) -> str:
-        """The line that it runs now."""
+        """Return the source line that the thread is running."""
         frame = self.blocked_at
         return "its end" if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
     def _abort(self) -> None:
-        """The run has ended during its turn, as by Ctrl-C: stop it at its next line of Python."""
+        """Stop the thread at its next line of Python, because the run has ended meanwhile, as by Ctrl-C."""
         if not self.has_ended:
             thread = ctypes.c_ulong(self.scheduler.loop.thread)
             ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(WorldEnded))

@@ -1,4 +1,4 @@
-"""The signals and signal timers of a simulated process, and its ways to exit."""
+"""Simulates signals, interval timers and exit handlers for the process of a host."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _STOPPING = {"SIGSTOP", "SIGTSTP", "SIGTTIN", "SIGTTOU"}
 
 
 def name_of(number: int) -> str:
-    """Raises ``ValueError`` if there is no such signal."""
+    """Return the name of a signal. Raises ``ValueError`` if there is no such signal."""
     return "SIGKILL" if number == SIGKILL else signal.Signals(number).name
 
 

@@ -1,4 +1,4 @@
-"""The list of Python's functions that behave differently in a simulated process.
+"""The registry of monkey patches (stand-ins) for the Python functions that behave differently in a simulated process.
 
 The modules of this package add to it when they are imported. ``sim/machine/ambient.py`` installs the replacements while
 a world is open. Those of ``stand_in`` call their original unless the caller is simulated code, so the test's own lines
@@ -20,7 +20,7 @@ STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
 """A module or class, the name of its function, and what makes the replacement from the original."""
 
 ISOLATED_STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
-"""Those that only an isolated world installs, so that they cost other worlds nothing."""
+"""The patches that only an isolated world installs, so that they cost other worlds nothing."""
 
 
 def stand_in(owner: object, *names: str) -> Callable[[F], F]:

@@ -1,4 +1,4 @@
-"""Returns the standard streams to the test when a world ends. Unless it is isolated, its programs share them."""
+"""Restores ``sys.stdout`` and ``sys.stderr`` when a world ends. Its programs share them unless it is isolated."""
 
 from __future__ import annotations
 

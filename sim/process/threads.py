@@ -93,7 +93,7 @@ def _active_count(_: Scheduler, __: Function) -> int:
 
 @isolated_stand_in(ctypes.pythonapi, "PyThreadState_SetAsyncExc")
 def _set_async_error(scheduler: Scheduler, _: Function, ident: Any, error: Any) -> int:
-    """Time limits, such as dramatiq's, use this. The real function would raise inside the scheduler."""
+    """Raise an error in another thread, as dramatiq's time limits do. The real function would hit the scheduler."""
     if isinstance(error, ctypes.py_object):
         error = error.value if error else None
     for thread in scheduler.threads:
@@ -109,7 +109,7 @@ def _set_async_error(scheduler: Scheduler, _: Function, ident: Any, error: Any) 
 
 
 class _Shutdown:
-    """How far a process has come since its main thread returned."""
+    """The progress of a process's shutdown, after its main thread has returned."""
 
     def __init__(self) -> None:
         self.refuses_work = False  # for thread pools
@@ -145,13 +145,13 @@ def join_all(scheduler: Scheduler) -> None:
 
 
 class _Workers(list[threading.Thread]):
-    """Replaces a set, whose order would depend on addresses."""
+    """The threads of a pool, in a fixed order. The order of a set would depend on memory addresses."""
 
     add = list.append
 
 
 class _NumberedFuture(Future[Any]):
-    """Hashes the same in each run, for ``as_completed`` and ``wait``."""
+    """A future whose hash is the same in each run, so that ``as_completed`` and ``wait`` are deterministic."""
 
     number: int
 

@@ -58,7 +58,7 @@ def restoring_tracer() -> Iterator[None]:
 
 
 def unwind_task(task: SimTask[Any]) -> None:
-    """Raise ``WorldEnded`` at each of its waits, until it has ended."""
+    """Raise ``WorldEnded`` at each ``await`` of a task, until the task has ended."""
     coroutine: Any = task.get_coro()
     caller = getcurrent()
     loop = task.get_loop()

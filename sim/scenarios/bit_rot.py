@@ -16,7 +16,7 @@ from sim.world import World
 
 @scenario(nodes=4, seeds=range(10))
 def bit_rot(world: World) -> None:
-    """A node that was cut off catches up completely, although records on its peers' disks were corrupted."""
+    """A node catches up completely after a partition, although records on its peers' disks were corrupted."""
     world.run_until(everybody_sees_everybody, within=10.0)
     away, *others = world.nodes
     with world.partition([away], others):

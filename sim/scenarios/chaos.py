@@ -17,7 +17,7 @@ from sim.world import World
 WARM_UP_S = 2.0
 FAULTS_S = 25.0
 HEAL_WITHIN_S = 40.0
-ROUNDS = 4  # of anti-entropy, once the links are back; the retry of a failed commit may take three of them
+ROUNDS = 4  # anti-entropy rounds after the links return; the retry of a failed commit may take three of them
 
 # With ``join_inline_bytes=0``, small snapshots take the path of large ones, which are joined outside the event loop.
 COMPACTING = NodeConfig(

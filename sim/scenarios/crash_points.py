@@ -1,4 +1,4 @@
-"""Tests power cuts at the named crash points, which a cut at a random time would seldom hit."""
+"""Tests power failures at the named crash points, which a failure at a random time would seldom hit."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def missing_links(world: World) -> None:
     hub, *others = rng.sample(world.nodes, 5)  # the hub keeps its links, so the mesh stays connected
     pairs = [(a, b) for at, a in enumerate(others) for b in others[at + 1 :]]
     partitions = [world.partition([a], [b]) for a, b in rng.sample(pairs, rng.randint(1, 3))]
-    world.run_for(5.0)  # until every cut link is given up
+    world.run_for(5.0)  # until every blocked link has timed out
     assert everybody_sees_everybody(world), "a node with a link must not be reported as down"
     _write_and_confirm(world, world.nodes, 40)
     world.run_until(_all_compacted, within=10.0)

@@ -1,4 +1,4 @@
-"""Tests a space with ``replicas``, which nodes open, write and close while others crash, stop and are cut off."""
+"""Tests a space with ``replicas``, which nodes open, write and close under crashes, stops and partitions."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CONFIG = NodeConfig(
 
 
 def stores(node: SimNode, space: str = SPACE) -> bool:
-    """Whether its disk has a frame or a snapshot of the space."""
+    """Whether the node's disk has a frame or a snapshot of the space."""
     key = records.stream_key(space)
     disk = node.inside.storage
     return any(any(disk.scan(table, key, records.after_prefix(key))) for table in (records.FRAMES, records.BASE))

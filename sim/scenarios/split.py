@@ -11,7 +11,7 @@ from sim.world import World
 
 @scenario(nodes=5, seeds=range(20))
 def split(world: World) -> None:
-    """Counts made on each side of a 3|2 split add up after the heal."""
+    """Increments on both sides of a 3|2 partition add up after it heals."""
     world.run_until(everybody_sees_everybody, within=10.0)
     left = world.nodes[:3]
     right = world.nodes[3:]

@@ -27,7 +27,7 @@ VOLUME_BYTES = 4 << 20  # so small that one commit can replace only a part of th
 SLOW_BYTES_PER_S = 32_000  # 256 kbit/s
 YEAR_S = 365 * 86400
 RECOVER_WITHIN_S = 600.0
-# In proportion to that volume.
+# Limits in proportion to that volume.
 SMALL_LOGS = NodeConfig(state=StateConfig(fold_bytes=64 << 10, fold_frames=256, absent_log_bytes_max=32 << 10))
 
 

@@ -23,7 +23,7 @@ NARROW = NodeConfig(
 
 @scenario(nodes=4, seeds=range(10))
 def detour(world: World) -> None:
-    """A link is cut, and neither end has noticed yet. A write takes another route in a fraction of a second."""
+    """A link fails, and neither end has noticed yet. A write takes another route in a fraction of a second."""
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_for(2.0)
     a, b, *_ = world.nodes

@@ -1,1 +1,1 @@
-"""Real servers as the programs of simulated hosts."""
+"""Runs real PostgreSQL and Redis servers as simulated hosts, in virtual time."""

@@ -1,4 +1,4 @@
-"""Adapts the drivers while a world has a ``Postgres``. In any other world, psycopg 2 and 3 reach real servers."""
+"""Routes psycopg 2 and 3 through the simulated network in a world with a ``Postgres``, and only in such a world."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulated side of a real server: it accepts connections, passes their bytes on, and keeps the server's timers."""
+"""A proxy between simulated sockets and a real server. It also fires the server's timers in virtual time."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from sim.servers.lockstep import BUFFER_BYTES_MAX, Lockstep, Session
 # may be late by a share of the time since the last request.
 LATENESS = 0.05
 LATENESS_WHILE_ASKED = 0.001  # while a request such as BLPOP is unanswered
-TICK_NS = 100 * MILLISECOND  # between two looks at a server that runs on the real clock
+TICK_NS = 100 * MILLISECOND  # between two polls of a server that runs on the real clock
 
 
 class Gateway:
-    """Serves for one run of a server. ``exited`` gets its exit code."""
+    """The proxy for one server process, from its start to its exit. ``exited`` receives the exit code."""
 
     def __init__(self, process: Process, server: Lockstep, socket_name: str, keepalive: Mapping[int, int]) -> None:
         self.server = server
@@ -41,7 +41,7 @@ class Gateway:
 
     @contextmanager
     def step(self) -> Iterator[Lockstep]:
-        """Bring the server to the present, let the block act on it, and send out what it has answered."""
+        """Advance the server's clock to now, run the block, and forward the server's responses."""
         with self._world_loop.outside():
             self.set_clock()
             self.server.fire_timers()

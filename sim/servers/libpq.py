@@ -146,7 +146,7 @@ def _store(address: int, data: bytes) -> None:
 
 
 class _Postponed(list[Callable[[], object]]):
-    """Collects the signal handlers of a thread, to which it looks empty."""
+    """Defers a thread's signal handlers while C code runs, by appearing empty to that thread."""
 
     def __bool__(self) -> bool:
         return False
@@ -175,7 +175,7 @@ def _perform(sock: TcpSocket, method: Callable[..., Any], argument: object) -> A
 
 @_replaces("getenv", c_void_p, c_char_p)
 def _get_variable(name: bytes) -> int | None:
-    """A host's variables, such as PGUSER, are not in the real environment."""
+    """Replace ``getenv``, since a host's variables, such as PGUSER, are not in the real environment."""
     if (scheduler := simulating()) is None:
         return None
     if (value := os.environ.get(os.fsdecode(name))) is None:

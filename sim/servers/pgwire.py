@@ -1,4 +1,4 @@
-"""As much of PostgreSQL's protocol as the test's own queries and the report need.
+"""A minimal codec for PostgreSQL's wire protocol, for ``Postgres.query`` and the HTML report.
 
 The formats are in the chapter "Frontend/Backend Protocol" of its manual.
 """

@@ -1,4 +1,4 @@
-"""As much of the Redis protocol as the test's own queries and the report need."""
+"""A minimal codec for the Redis protocol (RESP), for ``Redis.query`` and the HTML report."""
 
 from __future__ import annotations
 

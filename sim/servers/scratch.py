@@ -105,7 +105,7 @@ class Scratch:
             return subprocess.Popen(launcher, stdout=log, pass_fds=descriptors, **self._options)
 
     def forget_server(self) -> None:
-        """The server has ended, so its pid may soon be that of another process."""
+        """Make the watchdog forget a server that has ended, since its pid may soon be reused."""
         os.write(self._pipe, b"\n")
 
     def remove(self) -> None:

@@ -1,4 +1,4 @@
-"""What ``Postgres`` and ``Redis`` have in common: a real server's life as the program of a host."""
+"""The base class of ``Postgres`` and ``Redis``: it starts, stops and restarts a real server on a simulated host."""
 
 from __future__ import annotations
 

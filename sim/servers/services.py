@@ -1,4 +1,4 @@
-"""What a real server needs of its world."""
+"""The interface through which real servers use a ``World``, without importing it."""
 
 from __future__ import annotations
 

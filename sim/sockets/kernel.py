@@ -27,7 +27,7 @@ SO_REUSEPORT: Final[int] = getattr(socket, "SO_REUSEPORT", 0)
 
 
 class Thread(Protocol):
-    """What a socket needs of a simulated thread."""
+    """The interface through which a socket blocks and wakes a simulated thread."""
 
     def wake(self) -> None: ...
 

@@ -48,7 +48,7 @@ class SocketLoop(BaseSelectorEventLoop):
         super(BaseSelectorEventLoop, self).close()
 
     def _write_to_self(self) -> None:
-        """This loop never sleeps in a system call."""
+        """Do nothing: this loop never sleeps in a system call, so it needs no wake-up."""
 
     @cached_property
     def kernels(self) -> Kernels:
@@ -75,7 +75,7 @@ class SocketLoop(BaseSelectorEventLoop):
 
     @property
     def _selector(self) -> object:
-        """For the ``repr`` of a transport."""
+        """A placeholder, which the ``repr`` of a transport reads."""
 
         def get_key(descriptor: int) -> SelectorKey:
             sock = self.kernels.sockets[descriptor]

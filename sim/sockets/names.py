@@ -1,4 +1,4 @@
-"""The resolver of a world. It knows the names of its machines and ``localhost``, and answers at once."""
+"""The simulated DNS resolver. It knows the names of a world's machines and ``localhost``, and answers at once."""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ def wait_for_any(
 
 
 def _are_real(descriptors: Collection[int]) -> bool:
-    """Whether all are real, as for a C driver or a debugger. A wait for no descriptor is a simulated sleep."""
+    """Whether all descriptors are real, as for a C driver or a debugger. A wait for none is a simulated sleep."""
     if max(descriptors, default=FIRST_DESCRIPTOR) >= FIRST_DESCRIPTOR:
         return False
     # An isolated process has no children. So it writes to its pipes itself, and could not during a real wait.

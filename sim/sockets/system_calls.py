@@ -1,4 +1,4 @@
-"""What the modules ``socket``, ``ssl`` and ``select`` do in a world. Each function gets the world's loop first."""
+"""Replacements for functions of ``socket``, ``ssl`` and ``select``. The first argument of each is the world's loop."""
 
 from __future__ import annotations
 

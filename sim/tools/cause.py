@@ -14,7 +14,7 @@ from sim.tools.taps.output import describe_error
 from sim.tools.taps.timeline import TimelineEvent
 from sim.world import NodeFailed, World
 
-FAILURES_MAX = 10_000  # the first ones
+FAILURES_MAX = 10_000  # later failures are not recorded
 ACTIONS = frozenset({"change", "task", "lock", "http", "log", "print", "operation", "socket", "sql", "file"})
 
 

@@ -76,7 +76,7 @@ class Describer:
         return MessageText("message" if is_topic else "upkeep", f"{stream} {span} of {signed.origin}")
 
     def _is_of_app(self, message: object, sender: str, receiver: str) -> bool:
-        """Tasks and consensus use the same messages as an app. A reply counts as its request does."""
+        """Whether a message is the app's, and not one of tasks or consensus. A response counts as its request does."""
         match message:
             case Request() | StreamOpen() if OWN_HANDLERS.match(message.name):
                 self._calls.discard((sender, receiver, message.number))  # a restarted node uses its numbers again

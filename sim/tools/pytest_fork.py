@@ -26,7 +26,7 @@ class _ForkEachSeed:
         hooks = item.ihook
         hooks.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         call = pytest.CallInfo.from_call(partial(_run_apart, item, nextitem), "call", reraise=KeyboardInterrupt)
-        # The child has died, or a timeout has struck, if there is an error.
+        # An error here means that the child has died or timed out.
         reports = call.result if call.excinfo is None else [hooks.pytest_runtest_makereport(item=item, call=call)]
         for report in reports:
             hooks.pytest_runtest_logreport(report=report)

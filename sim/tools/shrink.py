@@ -196,7 +196,7 @@ class Shrinker:
                 return
 
     def _drop_missed(self) -> None:
-        """Most aimed faults never strike. One run removes them all, where ddmin would need many."""
+        """Remove the targeted faults that never struck. That takes one run, where ddmin would need many."""
         faults = self._plan.faults or ()
         kept = tuple(fault for fault in faults if fault.length or not fault.is_aimed)
         if len(kept) < len(faults):

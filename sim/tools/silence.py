@@ -20,7 +20,7 @@ def _is_host() -> bool:
 
 @cache
 def _null_descriptor() -> int:
-    """It stays open, since a shared library may keep it after the run."""
+    """Open the null device once. It stays open, since a shared library may keep it after the run."""
     return os.open(os.devnull, os.O_WRONLY)
 
 
@@ -40,7 +40,7 @@ class _WithoutHosts:
 
 
 class _OriginalWithoutHosts(_WithoutHosts):
-    """For ``sys.__stdout__`` and ``sys.__stderr__``. Celery writes to these, and to their descriptors."""
+    """Filters ``sys.__stdout__`` and ``sys.__stderr__``. Celery writes to these, and to their descriptors."""
 
     def __init__(self, stream: TextIO) -> None:
         super().__init__(stream)

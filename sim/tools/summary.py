@@ -77,7 +77,6 @@ class Summary:
         return lines
 
     def as_json(self, took_s: float, interrupted: bool) -> dict[str, Any]:
-        """Return the summary for ``--json``."""
         return {
             "name": self._name,
             "seeds": self.seeds,

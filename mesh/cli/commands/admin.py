@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from mesh.trust.statements import Role
     from mesh.trust.trust import Invitee, Trust
 
-SKEW_MS_MAX = 60_000  # between this machine's clock and the node's
+SKEW_MS_MAX = 60_000  # tolerated difference between this machine's clock and the node's
 
 admin = click.Group("admin", help="Create and replace the administrator's key of an invitation-only mesh.")
 admin.command_class = Command
@@ -46,7 +46,7 @@ def _entropy(size: int) -> bytes:
 
 @contextmanager
 def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, dict[str, Any]]]:
-    """The connection to a running member of the mesh of ``key``, the statements that it holds, and its whole answer."""
+    """Connect to a member of the mesh of ``key``. Yield the client, its trust statements, and the raw response."""
     from mesh.trust.trust import Trust
 
     with client_of(data, key.mesh, is_any=True) as client:
@@ -64,7 +64,7 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, d
 
 
 class Ending:
-    """The two steps that end a right: ask for a cut, and publish the statements that have it."""
+    """Ends a right in two steps: fetch the log positions up to which writes stay valid, then publish the statement."""
 
     def __init__(self, client: Any, key: AdminKey, trust: Trust, force: bool) -> None:
         self._client = client
@@ -90,7 +90,7 @@ class Ending:
 
 
 def report_absent(names: list[str]) -> None:
-    """Names the members that a new statement has not reached."""
+    """Warn about the members that a new statement has not reached."""
     if names:
         complain(f"unreachable now: {', '.join(names)}", "they receive the change when they reconnect")
 
@@ -315,7 +315,7 @@ def revoke(
 
 
 def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: bool) -> None:
-    """A revocation is final, so a warning about the voters' majority would come too late."""
+    """Check the voters' majority before a revocation. That is final, so a later warning would be useless."""
     from mesh.base.dangers import Removal
 
     voters = []
@@ -333,7 +333,7 @@ def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: 
 
 
 def _spare_renamed(name: str, trust: Trust) -> None:
-    """The revocation of a name ends each key that has used an invitation for it, whatever that is called now."""
+    """Refuse to revoke a name whose invitation was used by a renamed member, which would be revoked too."""
     users = [trust.invitees[key] for key in trust.keys(name) if not trust.is_revoked(key)]
     if others := sorted({each.name for each in users} - {name}):
         remedy = f"to remove that member: gossamer revoke {shlex.quote(others[0])}"

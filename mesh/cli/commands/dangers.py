@@ -1,6 +1,6 @@
-"""What dangerous commands share: they print what is lost before they act, and ``--dry-run`` ends them there.
+"""Warnings, ``--dry-run`` and ``--yes`` for commands that can lose data. They print the losses before they act.
 
-Only a command with ``--yes`` asks. A terminal is no sign of a person, since scripts are started from terminals too.
+Only commands with a ``--yes`` option prompt. A terminal does not prove that a person is there: scripts have one too.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ yes_option = click.option("--yes", is_flag=True, expose_value=False, callback=_r
 
 
 def is_dry_run() -> bool:
-    """For a command with ``dry_run_option``."""
+    """Whether ``--dry-run`` was given. The command must have ``dry_run_option``."""
     return bool(click.get_current_context().meta["gossamer.dry_run"])
 
 
 def announce(losses: Sequence[str], risk: str = "this can lose data") -> None:
-    """Print ``losses``, and return only if the command is to act."""
+    """Print ``losses``. Exit after a dry run, or if the user does not confirm."""
     ctx = click.get_current_context()
     if is_dry_run():
         text = "\n".join(map(escape, losses)) or "no loss was found"

@@ -50,7 +50,7 @@ def export(space: str, data: Path | None, mesh: str | None, as_json: bool) -> No
 
 
 def _print_export(items: Iterable[bytes | dict[str, Any]]) -> None:
-    """``items`` are the parts of the text, with reports of progress between them."""
+    """Print an export. ``items`` are the chunks of its text, with progress reports between them."""
     with closing(ProgressLine(unit="entries")) as progress:
         _print_json(_without_reports(items, progress))
 
@@ -100,7 +100,7 @@ def _export_directory(directory: Path, space: str) -> None:
 
 
 def _exported(doc: Document, space: str) -> Iterator[bytes | dict[str, Any]]:
-    """What a running node would send."""
+    """Yield the export of a stopped node, as the items that a running node would send."""
     from crdt.export.capture import Capture
     from crdt.export.encoder import encode
 
@@ -143,7 +143,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
 
 
 def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -> tuple[list[str], dict[str, Any]]:
-    """The losses, and what was restored."""
+    """Upload the export. Return what it deletes, and what it has restored."""
     outcome: dict[str, Any] = {}
     with closing(ProgressLine()) as in_bytes, closing(ProgressLine(unit="entries")) as in_entries:
         parts = _parts(source, size, in_bytes)

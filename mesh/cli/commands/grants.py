@@ -199,7 +199,7 @@ def withdraw(
         ending = Ending(client, key, trust, force or not ends_writes)
         cut = ending.cut(trust.keys(name), [each.id for each in meant])
         before_ms = trust.next_grant_ms(name, now_ms())
-        for right in meant:  # one at a time, since a cut may be large
+        for right in meant:  # one at a time, since the log positions may be large
             signed = key.sign(Withdrawal(right.id, cut, before_ms, is_all))
             ending.publish(signed)
             trust.add([signed])

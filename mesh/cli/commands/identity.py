@@ -1,4 +1,4 @@
-"""A node's id and a mesh's secret, without a running node."""
+"""Looks up a node's id and generates mesh secrets, for ``gossamer id`` and ``gossamer secret``."""
 
 from __future__ import annotations
 

@@ -181,7 +181,7 @@ def _read_code(typed: str) -> str:
 
 
 def _is_given(option: str) -> bool:
-    """Whether a flag, a variable or the configuration has set it."""
+    """Whether the option was set by a flag, an environment variable or the configuration file."""
     return click.get_current_context().get_parameter_source(option) is not click.core.ParameterSource.DEFAULT
 
 

@@ -69,7 +69,7 @@ def pair(
 
 
 def _show(events: Any, out: Output, own: Path | None) -> None:
-    """Print the events. After a pairing, the directory ``own`` is the machine's node."""
+    """Print the pairing events. On success, record the directory ``own`` as this machine's main node."""
     from mesh.base.escaping import escape
 
     for event in events:

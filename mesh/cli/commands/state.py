@@ -37,7 +37,6 @@ class Done(TypedDict):
 
 
 def level_of(done: Done) -> str | None:
-    """The level at which the write is confirmed."""
     return done["confirm"] or ("quorum" if done["disks"] else None)
 
 

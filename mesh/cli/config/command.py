@@ -1,4 +1,4 @@
-"""The commands that start a member. Slow imports are deferred, so that help answers at once."""
+"""Adds ``--config``, ``--set`` and environment variables to commands. Slow imports are deferred, to keep help fast."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ def config_options(function: F) -> F:
 
 
 class MemberCommand(Command):
-    """Its options also come from a file and the environment. If these have settings, its function gets ``settings``."""
+    """A command that also reads options from a file and the environment. Other keys are passed as ``settings``."""
 
     def __init__(self, *positional: Any, **named: Any) -> None:
         super().__init__(*positional, **named, epilog=EPILOG)
 
     def options_by_key(self) -> dict[str, click.Parameter]:
-        """All that a configuration can set, apart from the settings."""
+        """Return the options that a configuration can set, by key. Node settings are not included."""
         from mesh.cli.config.keys import key_of
 
         return {key_of(option): option for option in self.params if not (option.required or option.name in _FLAGS_ONLY)}
@@ -106,6 +106,6 @@ def _keys_of_all_commands(ctx: click.Context) -> set[str]:
 
 
 def current_configuration() -> Configuration | None:
-    """That of the running command, if it is a ``MemberCommand``."""
+    """Return the configuration of the running command, if that is a ``MemberCommand``."""
     ctx = click.get_current_context(silent=True)
     return None if ctx is None else ctx.meta.get(_CONFIGURATION)

@@ -23,8 +23,8 @@ EXCLUDED = {"open": ("secret_file", "invite"), "secret_file": ("open",), "invite
 
 
 class Configuration:
-    """``options`` are those of the command, by key. ``other_keys`` belong to other commands, which may share the
-    file and the environment. Raises ``Misused``."""
+    """The merged configuration of one command, whose ``options`` are given by key. ``other_keys`` belong to other
+    commands, which may share the file and the environment. Raises ``Misused``."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Configuration:
         self.entries = self.read()
 
     def read(self) -> dict[str, ConfigEntry]:
-        """The entry that counts for each key, with the file as it is now. Raises ``Misused``."""
+        """Read all sources again, and return the winning entry for each key. Raises ``Misused``."""
         entries: dict[str, ConfigEntry] = {}
         for key, entry in self._known(from_file(self.file) if self.file else ()):
             if key in entries:
@@ -54,7 +54,7 @@ class Configuration:
         return entries | self._overrides
 
     def as_arguments(self) -> list[str]:
-        """What gives a child process the same configuration."""
+        """Return the arguments that give a child process the same configuration."""
         file = [f"--config={self.file}"] if self.file else []
         return [*file, *(f"--set={assignment}" for assignment in self._assignments)]
 
@@ -95,7 +95,7 @@ class Configuration:
             ctx.set_parameter_source(name, source)
 
     def _is_unused(self, option: click.Parameter, entry: ConfigEntry) -> bool:
-        """Whether it belongs to a server that is off. That stops no node: GOSSAMER_HOST may be the app's own."""
+        """Whether the option is for a disabled server. That is not an error: GOSSAMER_HOST may be the app's own."""
         if not isinstance(option, ServerOption) or self.flags.intersection(option.servers):
             return False
         addresses = [self.entries[server].value for server in option.servers if server in self.entries]
@@ -118,7 +118,7 @@ class Configuration:
                 self.warnings.append((f"{entry.place} is ignored", "this command has no such option"))
 
     def _is_stray(self, key: str, entry: ConfigEntry) -> bool:
-        """Whether it is a variable of one word whose value does not fit, such as a start script's GOSSAMER_WEB=yes."""
+        """Whether the entry is a one-word variable with an invalid value, such as a script's own GOSSAMER_WEB=yes."""
         option = self.options.get(key)
         if not entry.is_variable or "_" in entry.key or (option is not None and option.envvar == entry.place):
             return False
@@ -135,7 +135,7 @@ class Configuration:
         return False
 
     def _report_unknown(self, entry: ConfigEntry) -> None:
-        """A variable may belong to another program, so it gets at most a warning. Values may be secret."""
+        """Report an unknown key without its value, which may be secret. A variable may be the app's, so only warn."""
         meant = self._keys.meant_by(entry.key)
         if entry.is_variable:
             if meant:

@@ -1,4 +1,4 @@
-"""The options of a start, as flags that repeat it in another folder and without its environment."""
+"""Converts a node's options back to flags, so that a service can start it in another directory and environment."""
 
 from __future__ import annotations
 

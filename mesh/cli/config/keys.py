@@ -1,4 +1,4 @@
-"""The keys of a configuration, and the spellings that stand for them."""
+"""Maps the accepted spellings of configuration keys to their canonical names, and suggests corrections."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from mesh.cli.input.spelling import nearest
 SAME_AS_OPTION = {"grace_s": "grace", "audit_enabled": "audit"}
 OPPOSITES = {"discovery": "no_discovery", "alone": "not_alone", "keeper": "no_keeper", "no_audit": "audit"}
 
-# The environment does not have these, since a variable such as GOSSAMER_DATA_DIR may belong to a start script.
+# These are not read from the environment, since a variable such as GOSSAMER_DATA_DIR may belong to a start script.
 SYNONYMS = {
     "archive_url": "archive", "consensus_url": "consensus", "bootstrap": "join", "data_dir": "data",
     "hosts": "host", "proxies": "proxy", "mirrors": "mirror", "archive_mirror": "mirror",
@@ -32,12 +32,12 @@ def key_of(option: click.Parameter) -> str:
 
 
 def plain(key: str) -> str:
-    """Case does not count, and neither does the choice among ``.``, ``-`` and ``_``."""
+    """Normalise a key, so that case and the choice among ``.``, ``-`` and ``_`` do not matter."""
     return re.sub(r"[._-]+", "_", key).lower()
 
 
 def is_opposite(entry: ConfigEntry) -> bool:
-    """Whether its value is to be negated for the key that it stands for."""
+    """Whether this spelling means the opposite of its canonical key, so that its value must be negated."""
     return _OUTER_TABLE.sub("", plain(entry.key)) in OPPOSITES
 
 
@@ -76,7 +76,7 @@ class Keys:
 
 @cache
 def _setting_spellings() -> dict[str, list[str]]:
-    """A setting may be named with its class, as errors do, or without its outer groups."""
+    """Return a setting's other names: with its class, as errors show it, or without its outer groups."""
     from mesh.cli.config.settings import setting_keys
 
     spellings = defaultdict[str, list[str]](list)

@@ -1,4 +1,4 @@
-"""Lets a command mean the node that ``gossamer up`` starts in the same environment."""
+"""Applies the configuration to ``--data`` and ``--mesh``, so that commands find the node that ``up`` would start."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ def _configured() -> dict[str, str]:
 
 
 def _name_variable(ctx: click.Context, mesh: str | None) -> str | None:
-    """A name that no node has may be the app's own. A dangerous command does not assume that."""
+    """Read GOSSAMER_NAME. A name that no node has may be the app's own, and is ignored except by dangerous commands."""
     name = os.environ.get(variable_of("name"))
-    if not name or name.startswith("/"):  # Docker sets such a one for a link
+    if not name or name.startswith("/"):  # Docker sets such a value for a link
         return None
     if any(status["name"] == name for status in running(mesh)):
         return name

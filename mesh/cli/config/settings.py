@@ -1,4 +1,4 @@
-"""The settings of a member's process, whose keys are derived from the fields of their classes."""
+"""Builds the settings of a node and its extensions from configuration keys, which mirror their dataclass fields."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def settings_from(entries: Mapping[str, ConfigEntry]) -> Settings:
 
 
 def _changed(group: Any, prefix: str, entries: Mapping[str, ConfigEntry]) -> Any:
-    """All fields of a group change at once, since it checks them against each other."""
+    """Return a group of settings with all changes applied at once, since its fields are validated together."""
     values = {}
     places = []
     for field in fields(group):

@@ -16,7 +16,7 @@ FILE_BYTES_MAX = 1 << 20  # all keys together take about 10 KB
 # What Kubernetes and Docker set for a service or link that is named gossamer, or gossamer-something.
 _LINK_VARIABLE = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_\d+_(TCP|UDP|SCTP)|_ENV_")
 _LINK_VALUE = re.compile(r"\w*_PORT=(tcp|udp|sctp)://|\w*_NAME=/")
-# Those that gossamer sets for its child processes, or reads for a URL, a benchmark or its tests.
+# Variables that gossamer sets for its child processes, or reads for a URL, a benchmark or its tests.
 _OTHER_VARIABLE = re.compile(r"AGENT|CREW|LOCK|TOKEN|TRACES|PATIENCE|\w+_PASSWORD(_\d+)?")
 
 

@@ -1,4 +1,4 @@
-"""Converts a value of TOML, or a text, to the type of an option or a setting. All functions raise ``Misused``."""
+"""Converts TOML values and strings to the type of an option or a setting. All functions raise ``Misused``."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def _with_variables(path: str, entry: ConfigEntry) -> str:
 
 
 def _with_full_paths(url: str, folder: Path) -> str:
-    """The files that a URL names are relative to the configuration, too."""
+    """Resolve the file paths in a URL, which are relative to the configuration file too."""
 
     def complete(found: re.Match[str]) -> str:
         path = unquote(found[2])
@@ -106,7 +106,7 @@ def setting_value(key: str, default: Any, annotation: str, entry: ConfigEntry) -
 
 
 def truth_of(entry: ConfigEntry) -> bool:
-    """Also takes yes, no, on, off, 1 and 0."""
+    """Parse a boolean: true, false, yes, no, on, off, 1 or 0."""
     try:
         return bool(click.BOOL.convert(str(entry.value), None, None))
     except click.BadParameter:
@@ -114,7 +114,7 @@ def truth_of(entry: ConfigEntry) -> bool:
 
 
 def _items_of(entry: ConfigEntry) -> list[ConfigEntry]:
-    """Outside a file, spaces or commas separate the items. A URL keeps the commas between its hosts."""
+    """Split a list. Outside a file, spaces or commas separate the items. A URL keeps the commas between its hosts."""
     items = entry.value
     if entry.folder is None:
         if items.startswith("[") and items.endswith("]") and not re.fullmatch(r"\[[0-9a-f]*:[0-9a-f:.]+\]", items):

@@ -22,7 +22,7 @@ def edited(base: str) -> Iterator[str]:
     Line ends are preserved. A final newline that ``base`` did not have is removed, since editors add one. Raises
     ``ControlError`` if the editor failed, deleted the file, or saved something that is not text. Nothing was sent then.
     """
-    folder = Path(tempfile.mkdtemp(prefix="gossamer-"))  # the user's alone
+    folder = Path(tempfile.mkdtemp(prefix="gossamer-"))  # private to the user
     file = folder / "text.txt"
     file.write_bytes(base.encode())
     try:

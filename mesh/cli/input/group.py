@@ -1,4 +1,4 @@
-"""How commands are registered and loaded."""
+"""The click command and group classes, with lazy loading, help sections and suggestions for mistyped names."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Lazy(NamedTuple):
 
 
 class Group(click.Group):
-    """Commands in sections. The help lists those that a section names."""
+    """A command group whose help has sections. Commands that are in no section are hidden."""
 
     command_class = Command
 

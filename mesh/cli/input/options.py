@@ -45,7 +45,7 @@ class PathName(click.Path):
 
 
 class Seconds(click.FloatRange):
-    """A time from ``least`` to one day."""
+    """A number of seconds, from ``least`` up to one day."""
 
     name = "seconds"
 
@@ -60,7 +60,7 @@ class Seconds(click.FloatRange):
 
 
 class ServerOption(click.Option):
-    """An option that has an effect only beside one of ``servers``, the options that give an address."""
+    """An option that only has an effect together with one of ``servers``, the options that enable a server."""
 
     def __init__(self, *positional: Any, servers: tuple[str, ...], **named: Any) -> None:
         super().__init__(*positional, **named)
@@ -116,7 +116,6 @@ def log_format_option(function: F) -> F:
 
 
 def space_option(function: F) -> F:
-    """Add the option that selects a space."""
     return click.option("--space", default="main", show_default=True, help="Name of the space.")(function)
 
 

@@ -1,4 +1,4 @@
-"""A ``Client`` for commands with ``--join``, and for locks and keys. Its errors become those of a command."""
+"""Runs commands through a ``Client``, for ``--join``, locks and keys, and converts its errors to ``ControlError``."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def new_client(data: Path | None, mesh: str | None) -> Client:
 
 @contextmanager
 def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
-    """The same, for a block that then raises ``ControlError``."""
+    """Yield a ``new_client``, and convert its errors in the block to ``ControlError``."""
     try:
         yield new_client(data, mesh)
     except ValueError as wrong:
@@ -66,7 +66,7 @@ def _for_command(failed: Exception) -> ControlError:
 
 
 class NamedRequest(dict[str, Any]):
-    """A request as a command gives it. Finding its class imports all of a node, so that waits for a failure."""
+    """A request given by its name. Its class is looked up only after a failure, since that imports the whole node."""
 
     @property
     def repeatable(self) -> bool:
@@ -78,9 +78,9 @@ class NamedRequest(dict[str, Any]):
 
 
 class Remote(NamedTuple):
-    """The requests of an extension that cannot simply be repeated at another member, by name.
+    """An extension's requests, by name, that cannot simply be retried on another member.
 
-    They are left to the methods of a ``Client``, so that they outlast a member too.
+    They go through the methods of a ``Client``, so that they also survive the failure of a member.
     """
 
     answers: Mapping[str, Callable[[Client, dict[str, Any]], Awaitable[Any]]] = {}
@@ -109,7 +109,7 @@ async def items_through(client: Client, do: str, fields: dict[str, Any]) -> Asyn
 
 
 class RemoteControl(connection.Client):
-    """Lets ``client`` take the place of the control socket."""
+    """Adapts ``client`` to the interface of the control socket."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

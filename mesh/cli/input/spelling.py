@@ -1,4 +1,4 @@
-"""Finds the name that a person probably meant."""
+"""Suggests corrections for mistyped names ("did you mean …?")."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def seekable(file: Path) -> Iterator[IO[bytes]]:
 
 @contextmanager
 def explaining_disk_errors(source: str) -> Iterator[None]:
-    """For the code that reads ``source``. A full disk would otherwise be blamed on standard output."""
+    """Report disk errors as problems with ``source``. A full disk would otherwise be blamed on standard output."""
     try:
         yield
     except OSError as failed:
@@ -64,7 +64,7 @@ def look_up(client: Client, space: str, table: str, ids: list[str]) -> dict[str,
 
 
 class TableUpload:
-    """One import of ``content``, which the user knows as ``source``. ``reading`` shows the progress through it."""
+    """Uploads ``content`` for one import. ``source`` names it in errors, and ``reading`` shows the progress."""
 
     def __init__(self, content: ImportedTable, source: str, reading: ProgressLine, *, is_update: bool) -> None:
         self._content = content

@@ -1,4 +1,4 @@
-"""Decodes text files as people save them."""
+"""Decodes the user's text files, detecting their Unicode encoding."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Times and durations, as people type them."""
+"""Parses times and durations on the command line, such as ``90m`` or ``2026-01-31``."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def duration_s(text: str) -> float | None:
 
 
 def _date_ms(typed: str, option: Any) -> int:
-    """Without a zone it is local time."""
+    """Parse a date into milliseconds since 1970. Without a time zone it is local time."""
     with suppress(ValueError, OverflowError, OSError):
         return max(0, round(datetime.fromisoformat(typed.strip()).timestamp() * 1000))
     text = f"invalid time {typed!r}; use a duration (30s, 15m, 2h, 1d, 1w), a date (2026-01-31), or 2026-01-31T14:00"

@@ -28,7 +28,7 @@ from mesh.transport.system import at_fork
 ECS_VERSION = "8.11.0"
 BEGINNING = '{"@timestamp":'
 TEXT_CHARS_MAX = 30_000  # length of a field; a longer text loses its middle
-BEGUN_MAX = 200  # lines without an end; beyond that the oldest is written as it is
+BEGUN_MAX = 200  # unterminated lines; beyond this, the oldest is written as it is
 DEPTH_MAX = 30  # nesting depth of data that needs conversion to JSON; deeper parts are left out
 USUAL = frozenset({*vars(logging.makeLogRecord({})), "message", "asctime", "color_message", FIELDS})
 
@@ -38,7 +38,7 @@ _encode = json.JSONEncoder(default=str, ensure_ascii=False, allow_nan=False).enc
 
 
 class EcsFormatter(logging.Formatter):
-    """``node`` has the fields that name this process's node, once it runs."""
+    """Formats log records as ECS objects. ``node`` has the fields that identify this process's node, once it runs."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -147,7 +147,7 @@ class JsonStream(io.TextIOBase):
         return len(text)
 
     def finish(self) -> None:
-        """Write the last lines that have no end."""
+        """Write the remaining unterminated lines."""
         for each in [*self._begun]:
             self._end_line(each)
 
@@ -169,7 +169,7 @@ class JsonStream(io.TextIOBase):
         return self.stream.fileno()
 
     def detach(self) -> Any:
-        """For a program that wraps the result in a stream with another encoding. This one stays usable."""
+        """Support a program that wraps the result in a stream with another encoding. This stream stays usable."""
         return _Bytes(self)
 
     @property
@@ -206,7 +206,7 @@ def _printer() -> Printer:
 
 
 def _trace_fields() -> dict[str, str]:
-    """A span that has ended does not count: background work that was once started in it is no part of it."""
+    """Return the current trace ids. An ended span is ignored, since background work may outlive its span."""
     parent = current_parent()
     active = ACTIVE.get()
     if parent is None and (message := handling.get()) is not None and message.trace is not None:
@@ -219,7 +219,7 @@ def _trace_fields() -> dict[str, str]:
 
 
 def _is_ecs(line: str) -> bool:
-    """Whether a line is already in this format, as those of the processes of a crew are."""
+    """Whether a line is already in ECS format, as those of child worker processes are."""
     if line.startswith(BEGINNING) and line.isprintable():
         with suppress(ValueError, RecursionError):
             return "ecs.version" in json.loads(line)
@@ -240,7 +240,7 @@ def _message(record: logging.LogRecord) -> str:
 
 
 def _data(values: dict[str, Any]) -> str:
-    """A JSON object that fits a field. In one that is too long, the long values become texts without their middle."""
+    """Encode data as a JSON object that fits in a field. If it is too long, its long values are truncated."""
     try:
         text = _encode(values)
     except Exception:  # noqa: BLE001 - methods of the application raise anything
@@ -255,7 +255,7 @@ def _data(values: dict[str, Any]) -> str:
 
 
 def _plain(value: Any, above: tuple[int, ...]) -> Any:
-    """``value`` with text for all that JSON lacks. ``above`` has the ids of its containers."""
+    """Convert ``value`` to JSON types, with strings for all others. ``above`` has the ids of its containers."""
     with suppress(Exception):  # as above
         if isinstance(value, dict | list | tuple):
             if id(value) in above or len(above) >= DEPTH_MAX:
@@ -277,7 +277,7 @@ def _text(convert: Callable[[Any], str], value: Any) -> str:
 
 
 def _truncate(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
-    """Also without lone surrogates, which are no valid Unicode."""
+    """Shorten a long text in the middle, and replace lone surrogates, which are not valid Unicode."""
     if (more := len(text) - chars_max) > 0:
         half = chars_max // 2
         text = f"{text[:half]} … ({more} characters left out) … {text[len(text) - half :]}"

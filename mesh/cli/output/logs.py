@@ -1,4 +1,4 @@
-"""Shows the log lines of a node's process: the user's own, and the tracebacks of failed functions."""
+"""Configures logging in a node's process, as text or JSON: the user's lines, and tracebacks of failed functions."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def _handlers(name: str) -> Iterator[logging.Handler]:
 
 
 def _printing(name: str) -> Iterator[logging.StreamHandler[Any]]:
-    """Those that write to standard output or standard error."""
+    """Return the handlers that write to standard output or standard error."""
     standard = sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__
     for each in _handlers(name):
         if isinstance(each, logging.StreamHandler) and each.stream is not None and each.stream in standard:
@@ -91,14 +91,14 @@ def _printing(name: str) -> Iterator[logging.StreamHandler[Any]]:
 
 
 def _install(handler: logging.Handler) -> None:
-    """Put it above the root logger. There it gets all records, and ``basicConfig`` still finds no handler."""
+    """Install the handler above the root logger. There it gets all records, and ``basicConfig`` still finds none."""
     logging.root.parent = logging.Logger("gossamer command")
     logging.root.parent.addHandler(handler)
     logging.lastResort = handler  # for loggers that do not propagate
 
 
 def _show_as_json() -> None:
-    """From now on all output of the process is JSON."""
+    """Switch all further output of the process to JSON."""
     from mesh.cli.output.json_logs import EcsFormatter, JsonStream
 
     formatter = EcsFormatter()
@@ -114,7 +114,7 @@ def _show_as_json() -> None:
     make_record = logging.getLogRecordFactory()
 
     def convert_handlers(name: str, *others: Any, **named: Any) -> logging.LogRecord:
-        """This runs before each record, since a program may add a handler at any time: ``logging.info`` does."""
+        """Convert new handlers to JSON before each record, since even ``logging.info`` may add one at any time."""
         for each in _printing(name):
             each.setFormatter(formatter)
             if not isinstance(each.stream, JsonStream):
@@ -143,7 +143,7 @@ def _report_crashes(stderr: JsonStream) -> None:
 
 
 def _on_end(stderr: JsonStream) -> None:
-    """What a command prints after it has failed is its error."""
+    """Treat whatever a command prints after it has failed as its error message."""
     if isinstance(sys.exception(), Exception | SystemExit):
         stderr.level = logging.ERROR
 

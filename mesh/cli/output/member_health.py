@@ -1,4 +1,4 @@
-"""The cells of `gossamer members` that show what is wrong with a member."""
+"""Formats the health columns of ``gossamer members``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ HEALTH_KEYS = ("behind", "disk", "keeper", "last_seen_s", "release", "retired")
 
 
 def is_finished(member: Mapping[str, Any]) -> bool:
-    """Whether it has left and had no disk, like a script that has ended. A node of 0.5 does not report disks."""
+    """Whether a member has left and had no disk, like a finished script. A 0.5 node does not report disks."""
     return member["state"] == "left" and member.get("disk") == "none" and not member.get("revoked")
 
 

@@ -1,4 +1,4 @@
-"""The names of members, for commands that print who did something."""
+"""Resolves node ids to member names, for the output of commands."""
 
 from __future__ import annotations
 

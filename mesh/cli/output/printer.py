@@ -95,7 +95,7 @@ def say(text: str, *, err: bool = False) -> None:
 
 
 def complain(text: str, remedy: str = "") -> None:
-    """One line on standard error: what went wrong, then what to do."""
+    """Print one line to standard error: what went wrong, then what to do."""
     line = wrap(f"gossamer: {escape(text)}" + (f" — {escape(remedy)}" if remedy else ""), sys.stderr)
     try:
         sys.stderr.write(line + "\n")
@@ -105,7 +105,7 @@ def complain(text: str, remedy: str = "") -> None:
 
 
 def _file(stream: Any, original: Any) -> Any:
-    """``stream``, or ``original`` if the program has replaced it by an object that is no text file."""
+    """Return ``stream``, or ``original`` if the program has replaced it with something other than a text file."""
     with suppress(AttributeError, OSError, ValueError):
         if stream.fileno() >= 0 and stream.encoding and callable(stream.isatty):
             return stream

@@ -12,7 +12,7 @@ LOGGED_ITEMS = 50_000
 
 
 class ProgressLine:
-    """A terminal gets one line that changes. A log gets a line for each quarter of a large stage.
+    """Shows progress: on a terminal as one updating line, and in a log as a line for each quarter of a large stage.
 
     It counts bytes, or the items that ``unit`` names.
     """

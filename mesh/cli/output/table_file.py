@@ -1,4 +1,4 @@
-"""Prints the records that a node exports, and notes what it has to leave out."""
+"""Writes the output of ``gossamer table export``, and tracks the records and fields that it has to omit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from mesh.transport.system.console import keeps_unicode
 
 
 class TableFile:
-    """A file on standard output, with the fields of the model ``cls``, or without one with the ``stored_fields``."""
+    """Prints a table to standard output. The columns are the fields of the model ``cls``, or else ``stored_fields``."""
 
     def __init__(self, cls: Any, stored_fields: list[str], *, is_json: bool) -> None:
         columns = None if cls is None else Columns(cls)
@@ -35,7 +35,7 @@ class TableFile:
         self._write(self._writer.header())
 
     def print(self, part: list[bytes]) -> None:
-        """``part`` has packed pairs of an id and a record."""
+        """Print the records in ``part``, which has packed pairs of an id and a record."""
         stored = dict(map(unpack, part))
         plains = self._converted(stored)
         if plains is None:

@@ -63,7 +63,7 @@ class OutputThread:
         self._pid = os.getpid()
         self._credit_s = WAIT_S
         self._credited_at = time.monotonic()
-        self._is_behind = False  # the last wait was in vain
+        self._is_behind = False  # whether the last wait timed out
         self._wait = aside(self._run)
 
     def put(self, text: str) -> None:
@@ -79,7 +79,7 @@ class OutputThread:
             self._miss(missing + 1)
 
     def put_and_wait(self, text: str) -> None:
-        """Also wait until it is written, so that a crash cannot lose it: within ``WAIT_S`` and ``WAIT_SHARE``."""
+        """Like ``put``, but wait for the write, so that a crash cannot lose it. See ``WAIT_S`` and ``WAIT_SHARE``."""
         is_stalled = self._is_behind and self._waiting.unfinished_tasks > 0
         self.put(text)
         if is_stalled or self._is_over or os.getpid() != self._pid:

@@ -63,7 +63,7 @@ def parse(text: str, number: Callable[[str], float] = _finite) -> Any:
 
 
 class _NotJson(Exception):
-    """Python's json accepts more than JSON."""
+    """The text is not standard JSON, although Python's ``json`` accepts it."""
 
 
 def _no_constant(name: str) -> Any:
@@ -95,12 +95,12 @@ def plain(value: Any, depth: int = 0) -> Any:
 
 
 def to_json(value: Any, *, indent: int | None = None) -> str:
-    """One JSON text of ASCII only, so that no character a peer chose reaches a terminal as it is."""
+    """Encode a value as ASCII-only JSON, so that no character from a peer reaches a terminal unescaped."""
     return json.dumps(plain(value), ensure_ascii=True, indent=indent, allow_nan=False).replace("\x7f", "\\u007f")
 
 
 def ascii_json(text: str) -> str:
-    """The same JSON, or part of it, with escapes for all other characters. No code page can change it."""
+    """Escape the non-ASCII characters in JSON text, or in a part of it, so that no code page can change them."""
     return re.sub(r"[^\x00-\x7f]+", lambda found: json.dumps(found[0])[1:-1], text)
 
 

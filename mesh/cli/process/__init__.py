@@ -1,1 +1,1 @@
-"""The process of ``gossamer up``, and what other commands that keep running share with it."""
+"""Runs a node as a process, for ``gossamer up`` and the other long-running commands."""

@@ -1,4 +1,4 @@
-"""Warnings for a start that works, but that probably is not the one that the user wanted."""
+"""Warns when ``gossamer up`` starts with options that are valid, but probably not what the user intended."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ REACH_OTHERS = (
 
 
 def warn_of_staying_local(options: UpOptions, mesh: str) -> None:
-    """For a node without a secret or an invitation."""
+    """Warn that a node without a secret or an invitation is reachable only from this machine."""
     if (paired := find_machine_node()) is not None:
         how = "--invite" if is_invited(paired) else "--paired"
         remedy = f"to join the mesh of this machine's node {name_of(paired)}, start it with {how}"
@@ -41,7 +41,7 @@ def _how_to_reach_others(mesh: str) -> str:
 
 
 def warn_of_dropped_options(options: UpOptions, data: Path) -> None:
-    """Call this before ``data`` remembers the new start."""
+    """Warn about options of an earlier start that are missing now. Call this before ``data`` records the new start."""
     last = recall(data)
     if last.listen is not None and options.listen is None:
         complain(
@@ -65,7 +65,7 @@ def _warn_of_dropped_mesh(options: UpOptions, data: Path, *, is_first_start: boo
 
 
 def warn_of_other_pairing(data: Path) -> None:
-    """For a plain start that has found another paired node than the machine's."""
+    """Warn if a start without options has selected a paired node other than this machine's main node."""
     latest = machine_node()
     if latest is not None and recall(data).is_paired and mesh_id(data) != mesh_id(latest):
         complain(
@@ -77,7 +77,7 @@ def warn_of_other_pairing(data: Path) -> None:
 
 
 def warn_of_old_secret(data: Path) -> None:
-    """For a node that has just been paired. After a theft, a node with the old secret still talks to the thief."""
+    """After pairing, warn about local nodes with the old secret. If that was stolen, they still talk to the thief."""
     for other in data_directories():
         has_secret = recall_secret_file(other) is not None
         if has_secret and mesh_of(other) == mesh_of(data) and mesh_id(other) != mesh_id(data) and is_running(other):

@@ -1,4 +1,4 @@
-"""For a member that joins through a running node, with that node's answer to the request "invite"."""
+"""Lets a further member, such as a gateway, join through a local node, using that node's response to "invite"."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from mesh.transport.address import host_of
 
 
 def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> None:
-    """Raises ``Misused`` if the settings of the other node are not enough to join."""
+    """Raise ``Misused`` if the running node's settings are not enough to join, because an invitation is needed."""
     if invitation.get("needs_invite") and invite is None:
         raise Misused(
             f"a {what} is a member, and this mesh admits only by invitation", "give it its own invitation with --invite"

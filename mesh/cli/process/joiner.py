@@ -1,4 +1,4 @@
-"""The new node's side of pairing: finds the member that shows the code, and gets its grant."""
+"""The client side of pairing: finds the member that shows the code, and gets the secret or an invitation from it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from mesh.transport.tasks import cancel_and_wait
 SEARCH_S = 20.0  # guess: multicast discovery repeats its query within 10 s, and mDNS needs about 2 s
 OTHERS_S = 5.0  # after a refusal: another member of this network may show the code
 GATHER_S = 1.5  # after the first offer, for those of other members: a responder of mDNS may wait for a second
-ANSWER_S = 10.0  # for a dial, and for each message
+ANSWER_S = 10.0  # timeout for a dial, and for each message
 ADDRESSES_MAX = 64  # addresses that are dialled; any host of the network can announce some
 UNREAD_MAX = 2  # a member sends one message at a time, and perhaps a refusal after it
 REPORTED_MAX = 4  # members that an error names
@@ -62,7 +62,7 @@ Introduce = Callable[[Offer], tuple[Identity, str]]
 
 
 class Skipped(Exception):
-    """This node does not join the mesh of an offer, and spends no try on it. ``cause`` is a key of ``CAUSES``."""
+    """This node declines an offer, without using up one of the code's tries. ``cause`` is a key of ``CAUSES``."""
 
     def __init__(self, cause: str, detail: str) -> None:
         super().__init__(cause)
@@ -71,7 +71,7 @@ class Skipped(Exception):
 
 
 class Granted(NamedTuple):
-    """The member at ``address`` has proven its ``offer``. ``grant`` is the secret or the invitation."""
+    """A successful pairing with the member at ``address``. ``grant`` is the secret or the invitation."""
 
     offer: Offer
     grant: str
@@ -173,7 +173,7 @@ class Joiner:
 
     @asynccontextmanager
     async def _connect(self, address: str) -> AsyncIterator[_Connection]:
-        """A failure ends the block, and is recorded."""
+        """Connect for the duration of the block. A failure ends the block, and is recorded."""
         connection = _Connection(self._env, address)
         try:
             yield connection
@@ -195,7 +195,7 @@ class Joiner:
         if offer.key in self._tried or len(self._tried) >= TRIES_MAX:
             return None
         identity, name = self._introduce(offer)
-        # Each begun exchange gives a false member one guess at the code, however it ends.
+        # Each exchange that has begun gives an impostor one guess at the code, however it ends.
         self._tried.add(offer.key)
         exchange = JoinerExchange(self._code, raw_offer, identity, name, self._env.entropy)
         try:
@@ -228,7 +228,7 @@ class Joiner:
 
 
 class _Connection:
-    """A conduit to ``address``, for one message and one answer at a time. Raises ``ConnectionError``."""
+    """A connection to ``address`` that carries one request and response at a time. Raises ``ConnectionError``."""
 
     def __init__(self, env: Env, address: str) -> None:
         self.address = address

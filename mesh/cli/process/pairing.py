@@ -27,7 +27,7 @@ from mesh.transport.system.private_files import make_private_folder
 
 
 class _Place(NamedTuple):
-    """Where a node would live, and under which name."""
+    """The data directory and the name that a paired node would have."""
 
     name: str
     data: Path
@@ -64,7 +64,7 @@ async def pair(options: UpOptions, code: str) -> UpOptions:
 
 
 class _Applicant:
-    """Chooses the directory, and with it the key, for each offer. It writes nothing until one is proven."""
+    """Chooses the data directory, and with it the key, for each offer. It writes nothing until pairing succeeds."""
 
     def __init__(self, env: Env, options: UpOptions) -> None:
         self._env = env
@@ -73,7 +73,7 @@ class _Applicant:
         self._places: dict[Offer, _Place] = {}
 
     def introduce(self, offer: Offer) -> tuple[Identity, str]:
-        """See ``Introduce``."""
+        """Return the key and the name with which this node would join. Raises ``Skipped``."""
         options = self._options
         if options.is_mesh_given and options.mesh != offer.mesh:
             raise Skipped("other-mesh", offer.mesh)
@@ -94,7 +94,7 @@ class _Applicant:
             raise ControlError(f"{place.data}: {failed.strerror}", "check its owner, or use --data") from None
 
     def store(self, granted: Granted) -> _Place:
-        """An invitation is not stored: the node keeps only the proof that it has used it."""
+        """Save the result of pairing. For an invitation, the node keeps only the proof that it has used it."""
         offer = granted.offer
         name, data = place = self._places[offer]
         try:
@@ -121,7 +121,7 @@ def _is_unrelated(data: Path, member: bytes) -> bool:
 
 
 def _is_local(data: Path, mesh: str) -> bool:
-    """Whether its node has no secret or invitation, and knows no other machine. Pairing gives it its first mesh."""
+    """Whether the directory's node has no secret or invitation and knows no other machine, so it has no mesh yet."""
     if recall(data).secret_file is not None or is_invited(data):
         return False
     if mesh_id(data) != admission(mesh, secret=None, open=True).id:

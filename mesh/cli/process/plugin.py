@@ -1,4 +1,4 @@
-"""How an extension takes part in ``gossamer up``, and in the other commands that run a node."""
+"""The plugin interface by which extensions add options and servers to ``gossamer up`` and similar commands."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Plugin:
-    """Its methods are called in the order in which they stand here, and raise ``ControlError``.
+    """Hooks into the life cycle of a node's process. They are called in this order, and may raise ``ControlError``.
 
     The help imports every plugin, so a plugin imports the rest of its extension in its methods.
     """
@@ -29,7 +29,7 @@ class Plugin:
         return options
 
     def check(self, options: UpOptions, name: str, data: Path) -> None:
-        """With ``--check``, in place of all that follows: refuse what a start would, but open and write nothing."""
+        """Validate for ``--check``, without opening or writing anything. The hooks below are then not called."""
 
     async def prepare(self, until_exit: AsyncExitStack) -> None:
         """The node is about to start. ``until_exit`` is closed when it has stopped."""
@@ -52,7 +52,7 @@ class Plugin:
 
 
 def installed_plugins() -> list[type[Plugin]]:
-    """Those of all extensions."""
+    """Return the plugins of all installed extensions."""
     return [load(extension, target) for extension, target in entry_points("up").items()]
 
 
@@ -62,7 +62,7 @@ def options_of(plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:
 
 
 def with_options(options: Sequence[Callable[[Any], Any]]) -> Callable[[F], F]:
-    """One decorator for several of click."""
+    """Combine several click options into one decorator."""
 
     def add(function: F) -> F:
         for option in reversed(options):

@@ -1,4 +1,4 @@
-"""A command as a service: it reports its state to systemd, and reads its configuration again when asked."""
+"""systemd integration for long-running commands: readiness and watchdog notifications, and configuration reloads."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def report_stopping(timeout_s: float | None = None) -> None:
 
 
 def _beat(interval_s: float) -> None:
-    """It runs on the loop, so that the manager notices a loop that hangs."""
+    """Send watchdog notifications. This runs on the event loop, so that the service manager notices if that hangs."""
     with suppress(OSError):
         notify("WATCHDOG=1")
     asyncio.get_running_loop().call_later(interval_s, _beat, interval_s)

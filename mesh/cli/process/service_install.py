@@ -1,4 +1,4 @@
-"""Installs and removes the service. Every step that can fail without stopping the node comes before its stop."""
+"""Installs and removes the node's background service. The node is stopped as late as possible, in case a step fails."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from mesh.transport.system.services.base import HEADER, START_S, Installer, Serv
 
 
 def this_installer() -> Installer:
-    """That of this system and user. Raises ``ControlError``."""
+    """Return the service installer for this operating system and user. Raises ``ControlError``."""
     try:
         Path.home()
     except RuntimeError:
@@ -32,7 +32,7 @@ def this_installer() -> Installer:
 
 
 def install(installer: Installer, plan: Plan) -> None:
-    """Raises ``ControlError``, which says what has become of the node."""
+    """Install and start the service. Raises ``ControlError``, whose text reports whether the node still runs."""
     previous = _installed_content(installer)
     previous_node = service_node()
     last_start = recall(plan.data).start

@@ -39,7 +39,7 @@ REFUSED = {
 
 
 class Plan(NamedTuple):
-    """The node, and its service. ``arguments`` follow the word gossamer."""
+    """The node to install as a service, and its command. ``arguments`` follow the word gossamer."""
 
     name: str
     data: Path
@@ -48,7 +48,7 @@ class Plan(NamedTuple):
 
 
 class _Typed(NamedTuple):
-    """What follows ``--``."""
+    """The command that the user has given after ``--``."""
 
     verb: list[str]  # up, or run and its file
     options: dict[str, list[str]]
@@ -57,7 +57,7 @@ class _Typed(NamedTuple):
 
 
 def plan_service(words: Sequence[str], node: Path | None, mesh: str | None) -> Plan:
-    """Raises ``ControlError``, and click's errors for ``words``."""
+    """Choose the node and the command of the service. Raises ``ControlError``, and click's errors for ``words``."""
     environment = dict(os.environ)
     typed = _read_words(words, environment) if words else _Typed(["up"], {})
     data = _choose_node(typed.node or node, typed.mesh or mesh).absolute()
@@ -113,7 +113,7 @@ def _read_words(words: Sequence[str], environment: dict[str, str]) -> _Typed:
 def _choose_node(node: Path | None, mesh: str | None) -> Path:
     if node is not None:
         return _named_node(node, mesh)
-    # The directories say enough, and a small machine whose node has just started may be slow to answer.
+    # The directories are enough to decide, and a node that has just started on a small machine may be slow.
     running = [
         data
         for data in data_directories()
@@ -146,7 +146,7 @@ def _named_node(node: Path, mesh: str | None) -> Path:
 
 
 def _unrecorded_start(data: Path) -> Start:
-    """What is known of a start by release 0.5 or by a program."""
+    """Reconstruct the last start of a node that did not record it, because release 0.5 or a program ran it."""
     complain(
         "the last start of this node has not recorded all its options",
         "if it needs any, such as --listen, give them: gossamer service install -- up OPTIONS",
@@ -197,7 +197,7 @@ def _check_passwords(words: Sequence[str]) -> None:
 
 
 def _check_characters(service: Service) -> None:
-    """No system's file can hold control characters, or bytes that are not UTF-8."""
+    """Reject control characters and invalid UTF-8, which no system allows in a service file."""
     texts = {repr(word): word for word in (*service.command, str(service.folder))}
     for what, text in (texts | dict(service.environment)).items():
         if any(unicodedata.category(character) in ("Cc", "Cs") for character in text):

@@ -1,4 +1,4 @@
-"""How the process of a node is stopped: gracefully at the first signal, and at once at the second."""
+"""Signal handling for a node's process: the first signal stops it gracefully, and the second at once."""
 
 from __future__ import annotations
 

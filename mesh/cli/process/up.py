@@ -214,7 +214,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
 
 
 def _remember_start(options: UpOptions, name: str, data: Path) -> None:
-    """Let the next start without options continue as this one."""
+    """Record this start's options, so that a later start without options reuses them."""
     given = options.secret_file
     role = with_role(options, data)
     try:
@@ -256,7 +256,7 @@ def _this_start(options: UpOptions, name: str) -> Start | None:
 
 
 def _warn_of_other_port(options: UpOptions, node: Node, data: Path) -> None:
-    """A firewall may admit only the usual port. Further nodes of a machine are expected to take the next ones."""
+    """Warn if another program has the default port, which a firewall may require. Another node having it is normal."""
     is_first = (options.is_named_by_host or recall(data).is_paired) and data == next(candidates(options))[1]
     usual = options.node_config.port
     ports = {split_address(address)[1] for address in node.addresses if not is_loopback(address)}
@@ -335,7 +335,7 @@ async def open_servers(options: UpOptions, node: Node, until_stop: contextlib.As
 
 
 def print_urls(urls: Mapping[str, str], lines: EventLines) -> None:
-    """Show people what the line "ready" has for programs."""
+    """Print the servers' URLs as text. Programs find them in the JSON event "ready"."""
     for kind, url in urls.items():
         lines.say(f"page: {url}" if kind == "web" else f"{kind.upper()} clients: {url}")
 

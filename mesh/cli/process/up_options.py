@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpOptions:
-    """The options of ``gossamer up``."""
 
     name: str | None
     mesh: str
@@ -45,7 +44,7 @@ class UpOptions:
     is_grace_given: bool = False
     agents: tuple[Agent, ...] = ()
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
-    name_prefix: str = ""  # of its name in the mesh, and not of its data directory
+    name_prefix: str = ""  # applies to its name in the mesh, not to its data directory
     is_named_by_key: bool = False  # an unnamed replica of an invitation
     invite: str | None = field(default=None, repr=False)
     pair_code: str | None = field(default=None, repr=False)
@@ -69,12 +68,12 @@ class UpOptions:
 
     @property
     def is_named_by_host(self) -> bool:
-        """Whether its name and its data directory follow the host's name."""
+        """Whether the node's name and data directory are derived from the host name."""
         return not (self.name or self.data or self.beside)
 
     @property
     def recalls(self) -> bool:
-        """Whether no option decides who is admitted, so that the data directory does."""
+        """Whether no option sets the credentials, so that those saved in the data directory apply."""
         return self.remembers and self.secret_file is None and self.invite is None and not self.open
 
     def with_plugins(self, kinds: Iterable[type[Plugin]], given: Mapping[str, Any]) -> UpOptions:

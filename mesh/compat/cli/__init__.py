@@ -1,1 +1,1 @@
-"""What the command line keeps for programs and data directories of earlier releases."""
+"""Backward compatibility of the command line with the programs and data directories of earlier releases."""

@@ -31,7 +31,7 @@ DEFAULT_MESH = "default"
 
 
 def spare_older_nodes(configuration: Configuration, ctx: click.Context) -> None:
-    """Take back the variables that would give a node from before 0.4 another name or mesh."""
+    """Ignore the variables that would give a node from before 0.4 another name or mesh."""
     keys = [key for key in ("name", "mesh") if key in configuration.entries and configuration.entries[key].is_variable]
     if not keys:
         return
@@ -71,7 +71,7 @@ def is_mesh_ignored(data: Path | None) -> bool:
 
 
 def _note(directory: Path, key: str) -> Path:
-    """An empty file. A name may differ at each start, while another mesh is a deliberate choice."""
+    """Return the path of an empty marker file. A name may differ at each start, while another mesh is deliberate."""
     variable = variable_of(key)
     value = f"-{folder_name(os.environ[variable])}" if key == "mesh" else ""
     return directory / f"ignores-{variable}{value}"

@@ -1,4 +1,4 @@
-"""The name under which release 0.2 ran the file of ``gossamer run``."""
+"""Aliases the module of ``gossamer run FILE`` under its name in release 0.2, so that old pickles still load."""
 
 import importlib.util
 import sys

@@ -1,4 +1,4 @@
-"""Releases before 0.4 know no restores, and a user may go back to one with a backup."""
+"""Warns when a backup from before 0.4 is restored, since those releases do not put restored tasks on hold."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Imports the tasks of data format 2. No other code knows that format.
+"""Migrates tasks from data format 2 (releases 0.2 and 0.3). No other code knows that format.
 
-It needs the extension for tasks, which alone loads it.
+This package needs the tasks extension, which is its only user.
 """

@@ -1,4 +1,4 @@
-"""Imports the tasks of format 2, so that the engine knows only records of today. ``task_import`` has the steps.
+"""Schedules the import of tasks from data format 2, so the engine sees only current records. See ``task_import``.
 
 A task is imported when this node finds it on its disk, when a caller asks for it, and when another importer names it.
 It is checked again when a member with a disk arrives, which may have imported it too.
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.store.store import TaskStore
 
 LIST = "mesh/records/list"
-AT_ONCE = 32  # imports in the background
+AT_ONCE = 32  # concurrent imports in the background
 QUEUED_MAX = 100_000  # tasks that other members have named; they name further ones again
-AGAIN_S = 0.5  # between rounds
+AGAIN_S = 0.5  # pause between rounds
 STUCK_S = 30.0  # rounds without any success for this long are logged, and then follow at this interval
 WANTED_S = JOIN_S + 5.0  # how long a caller waits for an import
 WANTED_AGAIN_S = 0.1
@@ -47,14 +47,14 @@ log = escaping_logger("gossamer.tasks")
 
 @dataclass(slots=True)
 class Job:
-    """``running``: the try under way, which ends with its error or with None."""
+    """The import of one task. ``running`` is the attempt in progress, whose result is its error or None."""
 
     work: TaskImport
     running: asyncio.Future[MeshError | None] | None = None
 
 
 class Importer:
-    """It runs only on a node that has met a record of format 2."""
+    """Runs and retries imports, in cooperation with other members. It starts only once a format 2 record is found."""
 
     def __init__(self, context: Context, store: TaskStore) -> None:
         self._context = context
@@ -122,7 +122,7 @@ class Importer:
         return self._jobs[id]
 
     async def _try(self, id: str) -> MeshError | None:
-        """Join the try under way, or begin one. It outlasts a caller that is cancelled."""
+        """Wait for the import attempt in progress, or start one. It continues if the caller is cancelled."""
         job = self._job(id)
         if job.running is None or job.running.done():
             job.running = asyncio.get_running_loop().create_future()
@@ -212,7 +212,7 @@ class Importer:
     # -- for other members -------------------------------------------------------------------------------------------
 
     async def answer(self, request: Request[bytes]) -> bytes:
-        """Answer another importer."""
+        """Handle a request from another member's importer."""
         questions = decode_requests(request.body)
         if not all(isinstance(question, Read) for question in questions):
             self._context.rights.require(WRITE_RECORDS, request.sender)

@@ -1,7 +1,7 @@
-"""Reads the records of format 2, in which 0.2 stored its tasks. So did 0.3, in a mesh with members of 0.2.
+"""Decodes task records of data format 2, which 0.2 wrote, and so did 0.3 in a mesh with 0.2 members.
 
-Such a record has the layout of a blob. Its entries have today's encoding, but a large value is a blob, the owner is in
-the epoch of each line, and answers and requests are notes in the header. ``importer`` turns it into a record of today.
+Such a record has the layout of a blob. Its entries have the current encoding, but a large value is a blob, the owner is
+in the epoch of each line, and answers and requests are notes in the header. ``importer`` converts it.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ TOMBSTONE_MS = 90 * 86_400_000  # as in 0.3
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2):
-    """The sender imports this task. The receiver does so too, and returns the header of its copy."""
+    """Announces that the sender is importing this task. The receiver does so too, and returns its copy's header."""
 
     id: Word
     epoch: Epoch
@@ -118,7 +118,7 @@ def read_journal(id: str, lines: Sequence[Line], notes: Mapping[str, Any]) -> tu
 
 
 def read_entry(line: Line) -> JournalEntry | None:
-    """A line of the record, as an entry of today."""
+    """Convert one line of an old record to a journal entry in the current format."""
     entry = decode(line.body)
     if isinstance(entry, Started):
         return replace(entry, epoch=line.epoch[0], node=line.epoch[1])

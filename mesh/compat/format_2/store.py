@@ -26,7 +26,7 @@ log = escaping_logger("gossamer.tasks")
 
 
 class Format2Store:
-    """A damaged record counts as missing, so that the copy of another member is imported."""
+    """Reads the old records. A damaged one counts as missing, so that another member's copy is imported."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -34,7 +34,7 @@ class Format2Store:
 
     @property
     def has_records(self) -> bool:
-        """Whether it holds more than tombstones."""
+        """Whether the store holds anything but tombstones."""
         return any(self._store.page(prefix, prefix + "\U0010ffff", 1) for prefix in RECORDS)
 
     async def headers(self, *prefixes: str) -> AsyncIterator[Header]:
@@ -91,7 +91,7 @@ class Format2Store:
             log.warning("the task %s is damaged on this disk; start a member that has another copy of it", id)
 
     async def replace(self, tombstone: Header) -> None:
-        """Raises ``StorageFault``. The record's header goes last, so the next start finds what a crash has left."""
+        """Write a tombstone. The header is deleted last, so a restart finds any leftovers. Raises ``StorageFault``."""
         id = tombstone.id
         stored = (await self.read(Read(id, -1))).header
         if stored is None or stored.head != tombstone.head:  # else it keeps its age

@@ -54,7 +54,7 @@ log = escaping_logger("gossamer.tasks")
 
 
 class Advance(NamedTuple):
-    """How far a journal has got. It never falls while the journal grows."""
+    """The progress of a journal, for comparing copies. It never decreases while the journal grows."""
 
     is_completed: bool
     is_canceled: bool
@@ -75,7 +75,7 @@ class Advance(NamedTuple):
 
 
 class TaskImport:
-    """The import of the task ``id``, over all its tries. ``is_wanted``: a caller waits for it."""
+    """The import of the task ``id``, across all retries. ``is_wanted`` is true if a caller waits for it."""
 
     def __init__(
         self, id: str, context: Context, store: TaskStore, disk: Format2Store, batcher: Batcher[Question, Answer]
@@ -108,7 +108,7 @@ class TaskImport:
         return copies, silent
 
     async def run(self) -> bool:
-        """One try; whether the task has a record now. After a ``MeshError`` or a ``TimeoutError``, try again."""
+        """Try once, and return whether the task has a record now. Retry after ``MeshError`` or ``TimeoutError``."""
         if not self._context.rights.allows(self._context.id, WRITE_RECORDS):
             raise self._waits_for("a member with the role writer")
         # In this order: a tombstone is written after its record, so that record is found unless it was forgotten.
@@ -163,7 +163,7 @@ class TaskImport:
         return error
 
     def _has_waited(self, obstacle: object, seconds: float) -> bool:
-        """Whether the tries have met the same obstacle for that long."""
+        """Whether the same obstacle has blocked the import for the given time."""
         if obstacle != self._obstacle:
             self._obstacle = obstacle
             self._obstacle_since = self._context.clock()
@@ -193,7 +193,7 @@ class TaskImport:
         return True
 
     def _wait_for_copies(self, sources: dict[NodeId, Header]) -> None:
-        """An old record names no keepers, so any member that starts at about the same time may have a better copy."""
+        """Wait for members that are starting. An old record names no keepers, so any of them may have a better copy."""
         context = self._context
         appeared = min((peer.since for peer in context.peers.values() if peer.id in sources), default=context.began)
         is_early = context.joining.awaits("known members") or context.clock() < appeared + JOIN_S
@@ -201,7 +201,7 @@ class TaskImport:
             raise self._waits_for(f"the other members, at most {JOIN_S:g} s")
 
     def _wait_for_turn(self, holders: list[NodeId], records: list[Record]) -> None:
-        """Keepers let only one node create the first record under an id. For a further one the members take turns."""
+        """Stagger the members' imports. Keepers prevent duplicates only for the first record under an id."""
         order = [*dict.fromkeys([*holders, *sorted(self._members.present())])]
         wait_s = TURN_S * order.index(self._context.id)
         # A record without a head is still being sent, unless its creator has crashed.
@@ -234,7 +234,7 @@ class TaskImport:
                 raise self._members.unreachable(self._id, [member])
 
     def _wait_for_outdated_nodes(self) -> None:
-        """A refused node does not hear of the import, so both would run the task."""
+        """Wait for nodes that were refused as too old. They do not learn of the import, and would also run the task."""
         if names := self._context.outdated_nodes():
             self._upgraded_by = self._context.clock() + UPGRADE_S
             raise self._waits_for(f"{names[0]} to stop, which may still run it: {WrongVersion.remedy}")
@@ -281,7 +281,7 @@ class TaskImport:
         await self._add_notes(firm[0], kept)
 
     async def _drop_duplicates(self, records: list[Record]) -> None:
-        """``records``: the oldest first, which wins a tie."""
+        """Drop all but the most advanced of ``records``. They are sorted oldest first, and the oldest wins a tie."""
         self._context.emit(TaskDuplicated(self._id))
         log.warning("the task %s was imported on both sides of a partition: check whether a step ran twice", self._id)
         # Members of 0.5 choose among the records that 0.3 has made by this rule. Another choice could drop both.

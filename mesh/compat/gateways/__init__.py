@@ -1,1 +1,1 @@
-"""What gateways need for the callers of earlier releases. Only their extensions load it."""
+"""Backward compatibility of the gateways with callers of earlier releases. Only the gateway extensions load it."""

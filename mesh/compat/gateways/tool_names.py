@@ -9,7 +9,7 @@ HASH_CHARS = 6
 
 
 def former_tool_name(function: str) -> str:
-    """Such names have dots, and up to 71 characters."""
+    """Return a tool's name in 0.2, which has dots and up to 71 characters."""
     stem = re.sub(r"[^A-Za-z0-9_.-]", "_", function)
     if stem == function:
         return stem

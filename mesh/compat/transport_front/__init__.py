@@ -1,4 +1,4 @@
-"""The package ``transport`` as the wheel installs it: a second name for the modules of ``mesh.transport``."""
+"""The top-level package ``transport`` in the wheel: an alias for the modules of ``mesh.transport``."""
 
 from mesh.compat.second_names import alias_transport
 from mesh.transport import __all__ as __all__

@@ -1,1 +1,1 @@
-"""The parts of ``Client``: how it finds a member, connects to it, and turns to another."""
+"""The internals of ``Client``: finding a member, connecting to it, and failing over to another."""

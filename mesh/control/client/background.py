@@ -1,4 +1,4 @@
-"""The thread on which the clients of a program without asyncio run."""
+"""Runs an event loop on a background thread, for clients in programs without asyncio."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ def _shared() -> _Shared:
 
 
 class Background(LoopThread):
-    """That thread, as one client sees it. It starts at its first use in each process, so this may be created before a
-    fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
+    """One client's use of the shared thread. That starts at its first use in each process, so this may be created
+    before a fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
 
     def __init__(self, start: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         self._start = start

@@ -1,4 +1,4 @@
-"""A client's connection to the mesh: it sends requests to one member, and repeats them at another if that one fails."""
+"""A client's connection to the mesh: it sends requests to one member, and retries them on another if that one fails."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Request(Protocol):
 
 
 class Leases(Protocol):
-    """What the locks of a client hold."""
+    """The leases behind a client's locks, which the consensus extension supplies."""
 
     async def close(self) -> None: ...
 
@@ -50,7 +50,7 @@ class Connection(Failover):
             await asyncio.wait(self.beginning)
 
     async def close(self) -> None:
-        """Release its locks first."""
+        """Release the client's locks, and then close the connection."""
         try:
             if self.consensus is not None:
                 await self.consensus.close()
@@ -96,7 +96,7 @@ class Connection(Failover):
             self._release(session)
 
     async def ask(self, request: Request, patience_s: float = 0.0) -> Any:
-        """The answer. Raises the member's error, ``MeshUnreachable``, and ``Lost`` unless it is repeatable."""
+        """Return the response. Raises the member's error, ``MeshUnreachable``, and ``Lost`` if a retry is unsafe."""
         attempt = Attempt()
         while not attempt.was_sent or request.repeatable:
             with attempt:
@@ -105,7 +105,7 @@ class Connection(Failover):
         raise Lost
 
     async def stream(self, request: Request) -> AsyncGenerator[Any, None]:
-        """The items, which start again at another member. Raises as ``ask`` does."""
+        """Yield the items of a stream, which restarts after a failover. Raises the same errors as ``ask``."""
         attempt = Attempt()
         while not attempt.was_sent or request.repeatable:
             with attempt:

@@ -1,4 +1,4 @@
-"""Finds a member that admits a client."""
+"""Dials the addresses of members in staggered order, as in Happy Eyeballs, until one admits the client."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.transport.opening import Opening, Refusal
 from mesh.trust.gate import Gate
 
-DIAL_S = 5.0  # for one address, and as long for its handshake
+DIAL_S = 5.0  # timeout for dialing one address, and again for its handshake
 NEXT_S = 0.25  # the next address is tried after this time, while the others go unanswered (RFC 8305)
 
 REMEDIES = {  # for refusals that a retry does not change

@@ -1,4 +1,4 @@
-"""Chooses the member that a client uses, and takes another when that one fails, stops, is cut off or lacks rights."""
+"""Chooses the member that a client uses, and fails over when that one crashes, stops, is isolated or lacks rights."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from mesh.trust.invite import Invite
 
 TIMEOUT_S = 10.0  # how long a request waits for a member, by default
 SILENT_S = 5.0  # a member that sends nothing for this long has failed
-AGAIN_S = 0.05  # between rounds over all addresses, doubled
+AGAIN_S = 0.05  # initial backoff between rounds over all addresses; it doubles
 AGAIN_MAX_S = 1.0
 LOOK_S = 2.0  # between searches for a better member, doubled while none answers
 LOOK_MAX_S = 60.0
@@ -68,7 +68,7 @@ _LIVING: set[Failover] = set()  # asyncio holds their tasks only weakly
 def locate_by_address(
     given: tuple[str | Source, ...], mesh: str | None, secret: str | bytes | None, invite: Invite | None = None
 ) -> Locate:
-    """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used."""
+    """Return a locator for the given addresses. Raises ``ValueError`` or ``TypeError`` for an invalid argument."""
     if not given:
         raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')
     admission(name := mesh or "default", secret=None, open=True)  # checks the name
@@ -84,16 +84,17 @@ def locate_by_address(
 
 @dataclass(slots=True)
 class Memory:
-    """What the connections of one client have last learned, for the next one: in another loop, or after a fork."""
+    """What a client has learned about the mesh, kept for its next connection in another event loop or after a fork."""
 
     mesh: Mesh | None = None
     members: tuple[Member, ...] = ()
 
 
 class Failover:
-    """Belongs to the event loop on which it is created, and ends with it. Without ``env`` it uses the real world.
+    """Keeps a client connected to one member. It belongs to the event loop on which it is created, and ends with it.
 
-    ``members`` and ``agents`` are what its member knows. ``timeout_s`` limits the wait for a member.
+    ``members`` and ``agents`` are those that the member knows. ``timeout_s`` limits the wait for a member. Without
+    ``env``, it uses the real clock and network.
     """
 
     def __init__(self, env: Env | None, locate: Locate, timeout_s: float, memory: Memory) -> None:
@@ -130,12 +131,12 @@ class Failover:
 
     async def close(self) -> None:
         """End all sessions. Requests that wait raise ``Closed``."""
-        await asyncio.sleep(0)  # so that it has begun
+        await asyncio.sleep(0)  # lets the task start
         self._life.cancel()
         await asyncio.wait([self._life])
 
     def drop(self) -> None:
-        """End it from any thread, without waiting. If its loop was closed under it, free its sockets and threads."""
+        """Close from any thread, without waiting. If the event loop is already closed, free the sockets and threads."""
         if not self._loop.is_closed():
             with suppress(RuntimeError):  # it was closed just now
                 self._loop.call_soon_threadsafe(self._life.cancel)
@@ -145,7 +146,7 @@ class Failover:
             self.env.abandon()
 
     def known(self, what: str) -> Self:
-        """Itself, once it has ``members`` and ``agents``. Raises ``Closed``."""
+        """Return ``self`` if ``members`` and ``agents`` have been received. Raises ``Closed`` otherwise."""
         if self._session is None:
             raise Closed(what, "the client is not connected yet; use it inside `async with`, or `await client.start()`")
         return self
@@ -167,7 +168,7 @@ class Failover:
         raise MeshUnreachable(self._trouble)
 
     async def is_revoked(self, wait_s: float) -> bool:
-        """After the end of a session: whether the next round of dials, within ``wait_s``, shows that as its cause."""
+        """Whether a session has ended by a revocation, according to the next round of dials within ``wait_s``."""
         asked_in = self._rounds
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
@@ -188,7 +189,7 @@ class Failover:
         return now.is_revoked or (bool(now.stronger) and (now.is_outside or not to_see))
 
     async def leaves(self, session: LinkSession, patience_s: float) -> bool:
-        """Look for a better member at once. Whether ``session`` is replaced by that, or within ``patience_s``."""
+        """Search for a better member now. Return whether ``session`` is replaced by that, or within ``patience_s``."""
         looks = self._looks
         self._look_now.set()
         with suppress(TimeoutError):
@@ -198,7 +199,7 @@ class Failover:
         return session.is_leaving or not session.is_open
 
     def is_cut_off(self, error: MeshError) -> bool:
-        """Whether ``error`` means that it has lost its member, and may find one again."""
+        """Whether ``error`` means that the client has lost its member, and may find one again."""
         return isinstance(error, MeshUnreachable) and self._session is not None and not self._is_hopeless
 
     def leave_if_silent(self, session: LinkSession) -> bool:
@@ -211,7 +212,7 @@ class Failover:
         return True
 
     def leave_if_outdated(self, session: LinkSession) -> bool:
-        """Its member lacks a request. Send new ones elsewhere, and return whether a member is left to try."""
+        """Avoid a member that is too old for a request from now on. Return whether another member is left to try."""
         self._outdated.add(session.link.peer)
         untried = [member for member in self.members.values() if member.id not in self._outdated]
         if self._is_chosen(session) or not _alive(untried):
@@ -312,7 +313,7 @@ class Failover:
         return found[0] if found else None
 
     def _addresses(self) -> list[str]:
-        """Those that were given, then those of some other members. The one that has just failed comes last."""
+        """Return the configured addresses, then some of other members. The one that has just failed comes last."""
         rng = self.env.rng("client")
         last = self.members.get(str(self._last))
         others = [each for each in self._memory.members if each.id != self._last and each.state != "left"]

@@ -1,4 +1,4 @@
-"""What a client needs in place of the secret, in a mesh by invitation."""
+"""A client's credentials in an invitation-only mesh, where they take the place of the shared secret."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from mesh.trust.trust import Trust
 
 @dataclass(frozen=True, slots=True, repr=False)
 class InvitedMesh(Mesh):
-    """``statements`` begin with the charter, and admit ``identity``."""
+    """A client's key, ``identity``, and the signed ``statements`` that admit it, from the mesh's root statement on."""
 
     identity: Identity
     statements: Sequence[bytes]
 
     @classmethod
     def of(cls, invite: Invite, secret: str | bytes | None) -> InvitedMesh:
-        """A client has no disk. So its key is the ticket, and each run makes the same statement about it."""
+        """Derive the credentials from the invitation. A client has no disk, so each run must get the same ones."""
         keys = admission(invite.mesh, secret=secret, open=secret is None)
         statements = invite.accept(invite.ticket, invite.invitation.issued_ms)
         return cls(keys.name, keys.tag, keys.id, keys.proof_key, invite.ticket, statements)
 
     def gate(self, env: Env) -> Gate:
-        """It checks that a member is invited, and knows no revocations."""
+        """Return the handshake check that a member is invited. It knows of no revocations."""
         trust = Trust(self.statements[0], env.suite, had_secret=self.proof_key is not None)
         trust.add(self.statements)
         return Gate(self.identity, trust, self.id, lambda: env.now() // MILLISECOND)

@@ -15,7 +15,7 @@ ANSWER_S = 2.0
 
 
 def locate(node: Path | None, mesh: str | None) -> tuple[Mesh, tuple[str, ...]]:
-    """The keys of its mesh, and its addresses. This blocks. Raises ``MeshUnreachable``."""
+    """Return the local node's mesh keys and addresses. This blocks. Raises ``MeshUnreachable``."""
     try:
         with connect(node, mesh, is_any=True) as control:
             found = control.ask("admission", wait=ANSWER_S)

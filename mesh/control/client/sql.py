@@ -1,4 +1,4 @@
-"""The SQL statements of a client, which its member runs."""
+"""``Client.sql`` and live queries. The statements run on the member to which the client is connected."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Statement:
-    """A statement with its parameters. Raises ``InvalidValue`` for one that SQL has no value for."""
+    """A SQL statement with its parameters. Raises ``InvalidValue`` for a parameter of an unsupported type."""
 
     def __init__(
         self, connection: Connection, memory: TableMemory, space: str, text: str, parameters: Sequence[Any]
@@ -36,7 +36,7 @@ class Statement:
         self._parameters = parameter_cells(text, parameters, models)
 
     async def answer(self, seen: Seen | None = None) -> SqlAnswer:
-        """Return its result, once that differs from ``seen``. Each member that fails meanwhile is replaced."""
+        """Return the statement's result once it differs from ``seen``, failing over as often as needed."""
         # The reads and writes of tables report a write that was lost with its member. A later result must not take
         # that report from them, so only the first one waits for the client's latest write.
         after = self._memory.latest_writes.get(self._space) if seen is None else None
@@ -98,7 +98,7 @@ class ClientLiveQuery(AsyncIterator[T], Generic[T]):
             self._wait.reschedule(0)
 
     async def _next_answer(self) -> SqlAnswer | None:
-        """None means that this iterator or its client was closed meanwhile."""
+        """Wait for the next result. Return None if this iterator or its client was closed meanwhile."""
         try:
             async with asyncio.timeout(None) as self._wait:
                 return await self._statement.answer(self._seen)

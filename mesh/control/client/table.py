@@ -1,4 +1,4 @@
-"""``ClientTable``: a table that a member holds, as a client uses it."""
+"""``ClientTable``: remote access to a table, through control requests to the member to which a client is connected."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Other = TypeVar("Other")
 
 @dataclass(slots=True)
 class TableMemory:
-    """What a client keeps for its tables, so that a table can be opened for each use."""
+    """State that all table handles of a client share, so that a program can open a table anew for each use."""
 
     latest_writes: dict[str, tuple[str, int]] = field(default_factory=dict)  # an actor and a sequence number, by space
     unfit: dict[tuple[str, str], UnfitLog] = field(default_factory=dict)  # by space and key
@@ -54,7 +54,7 @@ class TableMemory:
 
     @contextmanager
     def handling_refusals(self, space: str) -> Iterator[None]:
-        """A member that lacks the client's latest write refuses one request, and is then used as it is."""
+        """Forget the client's latest write if the member lacks it, so that only one request fails for that."""
         try:
             yield
         except SpaceNotReady:
@@ -252,7 +252,7 @@ class ClientTable(Generic[Record]):
     # -- queries -----------------------------------------------------------------------------------------------------
 
     async def _select(self, query: Query) -> dict[str, Record]:
-        """The member narrows the records down as far as it can. The result is then computed from those, here."""
+        """Let the member filter the records as far as it can, and compute the final result from those on the client."""
         can_order = query.order is None or query.order in self._outlined.columns
         order = {"order": query.order, "is_descending": query.is_descending} if can_order else {}
         limit = query.end if can_order else None
@@ -331,7 +331,7 @@ class ClientTable(Generic[Record]):
         return answer["result"]
 
     async def _send_once(self, connection: Connection, request: requests.TableWrite, action: str) -> Any:
-        """A member that is stopping passes it on unread. Any other has perhaps applied it, with a counter's step."""
+        """Send a write. Retry only if a stopping member has declined it, since increments are not idempotent."""
         attempt = Attempt()
         while True:
             with attempt:

@@ -42,7 +42,7 @@ class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):
         weakref.finalize(self, _cancel, loop, self._holder).atexit = False
 
     async def __aenter__(self) -> Self:
-        """Wait until it has begun."""
+        """Wait until the member has started the watch."""
         await self._channel()
         return self
 
@@ -76,7 +76,7 @@ class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):
 
 
 def plain_change(value: list[Any]) -> PlainChange:
-    """A change as a member sends it."""
+    """Convert a change to the plain values in which a member sends it."""
     id, old, new, member, local = value
     return PlainChange(id, old[0] if old else ABSENT, new[0] if new else ABSENT, member, local)
 

@@ -1,1 +1,1 @@
-"""The extension ``agents`` in the simulator."""
+"""Simulator support for agents: checkers and scenarios."""

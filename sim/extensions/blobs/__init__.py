@@ -1,1 +1,1 @@
-"""The extension ``blobs`` in the simulator."""
+"""Simulator scenarios for the blob store."""

@@ -1,1 +1,1 @@
-"""The extension ``consensus`` in the simulator."""
+"""Simulator support for Raft consensus: invariant checkers, clients and scenarios."""

@@ -1,4 +1,4 @@
-"""Users of linearizable keys and of a lock. They run on the nodes, so they crash and freeze with them."""
+"""Simulated clients of linearizable keys and of a lock. They run on the nodes, so they crash and freeze with them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TIMEOUT_S = 2.0
 
 
 class FencedResource:
-    """What a lock protects. It refuses a token that is older than one that it has seen."""
+    """A resource behind a lock. It rejects a fencing token that is older than one that it has seen."""
 
     def __init__(self) -> None:
         self.token = 0  # the highest that it has seen

@@ -1,4 +1,4 @@
-"""Leases count time, so idle time cannot always be skipped."""
+"""Keeps the simulator from skipping idle time while a consensus lease is waiting to expire."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records who holds which lock, and an app's writes to linearizable keys."""
+"""Records lock holders and an app's writes to linearizable keys, for the HTML report."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The extension ``folders`` in the simulator."""
+"""Simulator scenarios for folder synchronisation."""

@@ -1,1 +1,1 @@
-"""The extension ``namespaces`` in the simulator."""
+"""Simulator scenarios for private namespaces."""

@@ -1,1 +1,1 @@
-"""The extension ``quotas`` in the simulator."""
+"""Simulator scenarios for quotas."""

@@ -1,1 +1,1 @@
-"""The extension ``tasks`` in the simulator."""
+"""Simulator support for durable tasks: ``survives()``, checkers and scenarios."""

@@ -1,4 +1,4 @@
-"""``survives()``: tests that a task of yours ends in the same way, whenever its node is killed, cut off or frozen."""
+"""``survives()``: tests that a durable task has the same result whenever its node is killed, isolated or frozen."""
 
 from __future__ import annotations
 
@@ -502,7 +502,7 @@ class _Trial:
     async def _follow(
         self, submitter: SimNode, task: TaskHandle, observer: _ContextObserver, *, is_disturbed: bool
     ) -> None:
-        """Answer its questions and those of its children, and return when its end is final."""
+        """Answer the questions of the task and its children, and return when its end is final."""
         from mesh import AlreadyAnswered, KeepersUnreachable, NotAsked
 
         ignored = (AlreadyAnswered, NotAsked) if is_disturbed else (AlreadyAnswered,)

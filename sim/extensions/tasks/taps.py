@@ -1,4 +1,4 @@
-"""Records the steps of durable tasks."""
+"""Records the steps of durable tasks, for the HTML report."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ID_CHARS = 6
 
 
 def tap(timeline: Timeline) -> None:
-    """An entry is recorded before it is durable, so a step that a crash repeats appears twice."""
+    """Record journal entries. That happens before they are durable, so a step that a crash repeats appears twice."""
 
     def add(name: str, id: str, entry: entries.JournalEntry | None) -> None:
         if text := _describe(entry):
@@ -26,7 +26,7 @@ def tap(timeline: Timeline) -> None:
 
 
 def _describe(entry: entries.JournalEntry | None) -> str:
-    """Return "" for entries that only serve the replay."""
+    """Describe a journal entry. Return "" for entries that only serve the replay."""
     match entry:
         case entries.Submitted():
             return f"submitted with {brief(entry.arguments)}"

@@ -1,4 +1,4 @@
-"""The part of ``survives()`` that checks the undos of a task that has ended."""
+"""The part of ``survives()`` that checks that a task's compensations (``ctx.undo``) complete and are idempotent."""
 
 from __future__ import annotations
 

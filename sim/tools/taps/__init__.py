@@ -1,1 +1,1 @@
-"""Observes what an app does, for the report. A run without a report pays nothing for this."""
+"""Instrumentation (taps) that records what an app does, for the HTML report. It is installed only for a report."""

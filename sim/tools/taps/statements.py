@@ -1,4 +1,4 @@
-"""Describes what apps say to ``Postgres()`` and ``Redis()``, and the replies. Passwords of logins are left out.
+"""Describes the statements that apps send to ``Postgres()`` and ``Redis()``, and the replies, without login passwords.
 
 ``request`` and ``reply`` get each write of their side. They return "" for one that only prepares or logs in.
 """
@@ -46,7 +46,7 @@ def _listed(texts: Sequence[str]) -> str:
 
 
 class RedisDialogue:
-    """One connection to Redis."""
+    """Decodes the commands and replies of one connection to Redis."""
 
     kind = "redis"
 
@@ -111,7 +111,7 @@ class _Statement:
 
 
 class PostgresDialogue:
-    """One connection to PostgreSQL."""
+    """Decodes the statements and replies of one connection to PostgreSQL."""
 
     kind = "sql"
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 from sim.loop.loop import SimLoop
 from sim.machine.machine import current_machine
 
-EVENTS_MAX: Final = 200_000  # the latest ones
+EVENTS_MAX: Final = 200_000  # older events are dropped
 TEXT_CHARS_MAX: Final = 4000  # enough for a traceback
 VALUE_CHARS_MAX: Final = 300
 

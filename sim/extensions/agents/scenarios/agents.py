@@ -1,4 +1,4 @@
-"""Tests calls between the agents of all nodes, while nodes are cut off, crash and restart."""
+"""Tests calls between the agents of all nodes, under partitions, crashes and restarts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CALLERS = 3  # per node
 UNITS = 60
 LISTED_WITHIN_S = 5.0
 ROUNDS = 3
-RUNS: Counter[str] = Counter()  # of calls that must not run twice
+RUNS: Counter[str] = Counter()  # runs of the calls that must not be repeated
 
 
 def worker(name: str, **options: Any) -> Node:

@@ -16,7 +16,7 @@ from sim.world import World
 HOUR_S = 3600.0
 CALL_EVERY_S = 0.5
 CALLERS = 2
-FAILED_MAX = 0.001  # of all calls
+FAILED_MAX = 0.001  # the fraction of calls that may fail
 
 
 @scenario(nodes=6, program=worker, seeds=range(1))

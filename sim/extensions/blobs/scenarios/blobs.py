@@ -22,9 +22,9 @@ from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
 ROUNDS = 5
-CALLS = 4  # at a time
+CALLS = 4  # concurrent calls
 SIZES = (40, 3000, 3000, CHUNK_BYTES + 40, 2 * CHUNK_BYTES + 40)
-SAMPLE_BYTES = 16  # of each part, by which it is found on a disk
+SAMPLE_BYTES = 16  # the prefix of each part, by which it is found on a disk
 SMALL = NodeConfig(state=StateConfig(blob_bytes_max=2 * CHUNK_BYTES))
 DAY_S = 86_400.0
 SETTLED_WITHIN_S = 150.0  # a scrub begins after a minute, and so does a sweep

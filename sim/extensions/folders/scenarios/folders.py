@@ -55,7 +55,7 @@ def write_files(root: Path, files: Files) -> None:
 
 
 def overlay(below: Files, above: Files) -> Files:
-    """``above``, and those files of ``below`` that can exist beside it."""
+    """Merge two trees: all of ``above``, and the files of ``below`` that do not conflict with it."""
 
     def collides(one: str, other: str) -> bool:
         return f"{one}/".startswith(f"{other}/") or f"{other}/".startswith(f"{one}/")
@@ -113,7 +113,7 @@ class FolderWorkload:
             push.result()
 
     def _pause(self) -> None:
-        """Up to about the time of a push and its pulls."""
+        """Let a random time pass, up to about the duration of a push and its pulls."""
         self.world.run_for(self.rng.uniform(0.0, self.rng.choice((0.05, 0.3, 1.0))))
 
     def edit(self) -> None:
@@ -160,7 +160,7 @@ class FolderWorkload:
         self.follow(victim)
 
     def partition(self) -> None:
-        """It begins during a push, and both sides push."""
+        """A partition begins during a push, and both sides push."""
         nodes = self.rng.sample(self.world.nodes, len(self.world.nodes))
         size = self.rng.randint(1, len(nodes) - 1)
         first = self.push(self.rng.choice(nodes))
@@ -175,7 +175,7 @@ class FolderWorkload:
     # -- checks ------------------------------------------------------------------------------------------------------
 
     def _check_files(self) -> None:
-        """These hold at every moment."""
+        """Check the invariants that must hold at every moment."""
         for name, users in self.users_files.items():
             found = read_files(self.root / name)
             if touched := [path for path in users if found.get(path) != users[path]]:

@@ -86,7 +86,7 @@ class QuotaLoad:
             await asyncio.sleep(rng.random() * 0.4)
 
     def end(self) -> None:
-        """Take no more, and report what was taken."""
+        """Stop the load, and report how much of each quota was used."""
         self._is_over = True
         self._world.run_for(15.0)
         for work in self._clients:
