@@ -39,7 +39,7 @@ JUMP_NS_MAX = 365 * 86_400 * SECOND
 LASTING_FAULTS = ("crash", "kill", "partition", "firewall")
 
 
-class Skipper:
+class IdleSkipper:
     """Drives a world as ``Scheduler.drive`` does, and skips its idle time."""
 
     def __init__(self, scheduler: Scheduler, faults: Sequence[Fault]) -> None:

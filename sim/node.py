@@ -125,7 +125,7 @@ class SimNode(Generic[P]):
         self.node: P
         self._env: SimEnv
         self._down: Fault | None = None  # the last crash or kill
-        self._spared = False  # whether a replay has left out the last crash, so that its restart is left out too
+        self._is_crash_muted = False  # if a replay omits the last crash, it omits the restart too
         self.started = False
         self._settings = _Settings(machine)
 
@@ -254,7 +254,7 @@ class SimNode(Generic[P]):
             raise ValueError(f"{self._label} is not running")
         fault = self._world.fault(kind, self._label)
         if fault.muted:
-            self._spared = True
+            self._is_crash_muted = True
             return fault
         fault.fire()
         fault.undo_with(self._undo_end)
@@ -303,8 +303,8 @@ class SimNode(Generic[P]):
         """
         self._options.update(options)
         self._world.is_resealed |= "secret" in options
-        if self._spared and self.alive:
-            self._spared = False  # the replay left its crash out
+        if self._is_crash_muted and self.alive:
+            self._is_crash_muted = False  # the replay left its crash out
             return
         self._launch(self._to_restart())
 

@@ -17,7 +17,7 @@ from mesh.transport.tasks import awaiting_frames
 from sim.base.errors import Deadlock, SimError
 from sim.base.interrupts import interruptible
 from sim.base.plan import Demand, Plan
-from sim.idle import Skipper
+from sim.idle import IdleSkipper
 from sim.loop.loop import SimLoop
 from sim.machine.ambient import REPLACEMENTS, Ambient
 from sim.machine.machine import Process
@@ -61,7 +61,7 @@ class TimeControl:
         self.waits: list[int] = []  # ns of each ``run_for``, in order, as the scenario asked for it
         self.stretched: dict[int, int] = {}  # ns of those waits that lasted longer than asked, by number
         self.demands: list[Demand] = []  # the conditions that were waited for
-        self._skipper: Skipper | None = None  # None unless idle time is skipped
+        self._skipper: IdleSkipper | None = None  # None unless idle time is skipped
         self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
         self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
         self._streams = ReplacedStreams()

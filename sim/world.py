@@ -29,7 +29,7 @@ from sim.base.plan import Plan
 from sim.base.seed import Seed
 from sim.base.trace import Trace
 from sim.host import Host
-from sim.idle import Skipper
+from sim.idle import IdleSkipper
 from sim.loop.clock import EPOCH
 from sim.loop.signatures import CachedEd25519, KeyedHashSuite
 from sim.loop.unhandled import parts_of
@@ -190,7 +190,7 @@ class World(TimeControl, Trouble, Generic[P]):
     @skip_idle.setter
     def skip_idle(self, wanted: bool | None) -> None:
         self._skip_idle = wanted
-        self._skipper = Skipper(self.scheduler, self.faults) if wanted else None
+        self._skipper = IdleSkipper(self.scheduler, self.faults) if wanted else None
 
     # -- nodes -----------------------------------------------------------------------------------------------------
 

@@ -13,8 +13,8 @@ from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNo
 from mesh.control.session import Channel, Kind
 from mesh.control.socket_session import SocketSession
 
-MEET_LOOKS = 10  # nodes that have just started need a moment to find each other
-MEET_LOOK_S = 0.1
+DISCOVERY_POLLS = 10  # nodes that have just started need a moment to find each other
+DISCOVERY_POLL_S = 0.1
 ANSWER_WAIT_S = 30.0  # enough for a busy node; after it, the command reports that the node hangs
 # The node itself waits for members first: 10 s after its start, 10 s for a command, and up to three times 15 s for a
 # new task. Its error names the members that are missing, so it has to come first.
@@ -219,10 +219,10 @@ def _without_paired_members(found: list[dict[str, Any]]) -> list[dict[str, Any]]
 def _any(found: list[dict[str, Any]]) -> Client:
     """Choose any node if all are in one mesh. An equal mesh name does not prove that, since secrets may differ."""
     client = Client(Path(found[0]["data"]))
-    for _ in range(MEET_LOOKS):
+    for _ in range(DISCOVERY_POLLS):
         if {status["id"] for status in found} <= {member["id"] for member in client.ask("members", wait=5.0)}:
             return client
-        time.sleep(MEET_LOOK_S)
+        time.sleep(DISCOVERY_POLL_S)
     return _only(found)
 
 

@@ -38,7 +38,7 @@ _PositionsRequest = tuple[list[bytes] | None, list[bytes], bytes]  # the authors
 _Answer = tuple[list[tuple[str, bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 42)]]], dict[str, list[bytes]]]
 
 
-class _Heard(NamedTuple):
+class _Round(NamedTuple):
     """The responses of one round by member, including this node's own."""
 
     positions: dict[NodeId, list[Position]]
@@ -60,13 +60,13 @@ class LogPositions:
         """Return the cutoff for the logs of ``keys``, or with None for all authors that are not invited to write."""
         trust = self._trust
 
-        def ended(heard: _Heard) -> set[NodeId]:
+        def ended(heard: _Round) -> set[NodeId]:
             if keys is not None:
                 return set(keys)
             authors = {origin.node for each in heard.positions.values() for _, origin, _ in each}
             return {each for each in authors if each not in trust.invitees or trust.invitees[each].role == "reader"}
 
-        def check(heard: _Heard) -> None:
+        def check(heard: _Round) -> None:
             if not force:
                 self._check(ended(heard) - {key for key, each in trust.invitees.items() if each.is_client}, heard)
 
@@ -81,13 +81,13 @@ class LogPositions:
         cuts = context.node._cuts()
         keys = [*self._trust.invitees]
 
-        def make(heard: _Heard) -> tuple[bytes, list[tuple[str, int]]]:
+        def make(heard: _Round) -> tuple[bytes, list[tuple[str, int]]]:
             try:
                 return self._admission.cut_of_namespace(namespace, heard.positions)
             except LookupError as wrong:
                 raise NotSo(str(wrong)) from None
 
-        def check(heard: _Heard) -> None:
+        def check(heard: _Round) -> None:
             if not force:
                 self._refuse(self._unmet(PUBLIC, (), heard), f" in the namespace {namespace!r}")
             make(heard)
@@ -123,7 +123,7 @@ class LogPositions:
             raise NotSo("this key is not authorized for this mesh; use the current administrator's key")
         return notice
 
-    async def _collect(self, keys: Sequence[NodeId] | None, raw: bytes, check: Callable[[_Heard], None]) -> _Heard:
+    async def _collect(self, keys: Sequence[NodeId] | None, raw: bytes, check: Callable[[_Round], None]) -> _Round:
         """Run both rounds, or only the first if there is no notice. ``check`` sees only the positions of the first,
         since an author soon gets ahead of the members that block its log."""
         context = self._context
@@ -135,11 +135,11 @@ class LogPositions:
         notice = self._read(raw)
         began = context.clock()
         last = await self._catch_up(keys, sorted(first.positions), raw)
-        check(_Heard({each: first.positions[each] for each in last.positions}, last.met))
+        check(_Round({each: first.positions[each] for each in last.positions}, last.met))
         context.node._cuts().hold_back(notice, round((context.clock() - began) * SECOND))
-        return _Heard(first.positions | last.positions, last.met)
+        return _Round(first.positions | last.positions, last.met)
 
-    def _check(self, authors: Collection[NodeId], heard: _Heard) -> None:
+    def _check(self, authors: Collection[NodeId], heard: _Round) -> None:
         context = self._context
         trust = self._trust
         for namespace in (*sorted(trust.private), PUBLIC):
@@ -163,7 +163,7 @@ class LogPositions:
         has_grant = any(each.grant.kind in ("space", "namespace") for each in trust.grants_so_far(key))
         return role != "reader" or has_grant or trust.had_secret
 
-    def _unmet(self, namespace: str, authors: Collection[NodeId], heard: _Heard) -> list[NodeId]:
+    def _unmet(self, namespace: str, authors: Collection[NodeId], heard: _Round) -> list[NodeId]:
         """Return the members that may hold confirmed writes beyond the cutoff, in a namespace's non-partial spaces.
         None do if the authors were met (``meetings.py``). A member that is ahead of the cutoff is not met yet."""
         ahead = {
@@ -212,11 +212,11 @@ class LogPositions:
         positions = [(stream, bytes(origin), seq) for stream, origin, seq in held]
         return positions, {namespace: [*map(bytes, ids)] for namespace, ids in met.items()}
 
-    async def _catch_up(self, keys: Sequence[NodeId] | None, online: Sequence[NodeId], notice: bytes) -> _Heard:
+    async def _catch_up(self, keys: Sequence[NodeId] | None, online: Sequence[NodeId], notice: bytes) -> _Round:
         """Ask the members how far they have these logs, and wait a moment for what this node lacks of that."""
         context = self._context
         slots = asyncio.Semaphore(ASKED_MAX)
-        heard = _Heard({}, {})
+        heard = _Round({}, {})
 
         async def ask(member: NodeId) -> None:
             async with slots:

@@ -112,10 +112,10 @@ def _stronger(context: Context) -> list[str]:
 
 
 def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    def essence(value: Any) -> Any:
-        """Return the fields to compare: all but the round-trip time, which always changes."""
+    def without_rtt(value: Any) -> Any:
+        """Remove the round-trip time, which differs each time."""
         if isinstance(value, Member):
             return replace(value, rtt_ms=None)
-        return value and replace(value, node=essence(value.node))
+        return value and replace(value, node=without_rtt(value.node))
 
-    return {key: new.get(key) for key in {**old, **new} if essence(old.get(key)) != essence(new.get(key))}
+    return {key: new.get(key) for key in {**old, **new} if without_rtt(old.get(key)) != without_rtt(new.get(key))}

@@ -4,7 +4,7 @@ A network fault is a ``Rule``, which returns a ``Verdict`` for each packet: pass
 the rule is removed. Each rule has its own random stream for each directed link, so a replay can leave one rule out
 without changing the random numbers of the others.
 
-A fault *fires* when it has an effect. A run fails if a fault that the test asked for never fired, because the test
+A fault fires when it has an effect. A run fails if a fault that the test asked for never fired, because the test
 would otherwise pass without testing anything.
 """
 

@@ -17,7 +17,7 @@ from typing import Any
 from sim.base.seed import Seed
 
 FORMAT = "gossamer replay 1"
-AIMED = "at an await"  # the second parameter of a fault that waits for a place in the app's code (see ``Planned``)
+TARGETED = "at an await"  # the second parameter of a fault that waits for a place in the app's code (see ``Planned``)
 FILE_BYTES_MAX = 16 << 20
 
 
@@ -43,14 +43,14 @@ class Planned:
     @property
     def is_aimed(self) -> bool:
         """Whether this is a targeted fault, which waits for the app to reach an ``await``."""
-        return self.parameters[1:2] == (AIMED,)
+        return self.parameters[1:2] == (TARGETED,)
 
     def __str__(self) -> str:
         if self.is_aimed:
             node, _, place, seconds = self.parameters
             place = place.removesuffix(" in ")  # an installed program has no line of the app
             duration = f" for {seconds:.3f} s" if seconds else ""
-            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {place or AIMED}{duration}"
+            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {place or TARGETED}{duration}"
         shown = " ".join(map(str, self.parameters))
         return f"{self.begin / 1e9:7.3f} s  {self.kind} {shown} for {self.length / 1e9:.3f} s"
 

@@ -87,7 +87,7 @@ class Visit(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Trap:
-    """An aimed fault that waits from ``begin`` to ``end`` for ``place``, or for a random place if that is empty.
+    """A targeted fault that waits from ``begin`` to ``end`` for ``place``, or for a random place if that is empty.
 
     ``strike`` returns False to continue waiting.
     """

@@ -4,7 +4,7 @@ Half the seeds draw a random subset of the fault classes (Groce et al. 2012: swa
 measured on toy protocols, each half finds bugs that the other misses. Each class draws from a stream of its own, so
 leaving one out changes no other's times.
 
-The kinds in ``MIXED`` are drawn twice: at random times, and aimed at the app (``awaits.py``).
+The kinds in ``MIXED`` are drawn twice: at random times, and targeted at the app (``awaits.py``).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from mesh.transport.base import SECOND
 from sim.base import shapes
-from sim.base.plan import AIMED, Planned
+from sim.base.plan import TARGETED, Planned
 from sim.base.seed import chance, exponential
 from sim.chaos.awaits import waits_in_app
 from sim.chaos.crash_points import POINTS
@@ -96,9 +96,9 @@ CLASSES: dict[str, tuple[int, int, Draw]] = {
 # runs, which looks like an endless loop.
 JUMP_S_MAX = 86400.0
 OF_CONNECTIONS = ("reset", "stall")  # these break single connections, and leave the network intact
-FOR_GOOD = ("wipe", "death")  # a lost disk, and a machine that never restarts
+PERMANENT = ("wipe", "death")  # a lost disk, and a machine that never restarts
 # Hosts with disks get these only if the test names them. Few apps survive them, so they would hide all other results.
-ON_REQUEST = (*FOR_GOOD, "failing_disk", "rot")
+ON_REQUEST = (*PERMANENT, "failing_disk", "rot")
 SWIZZLE_LEAST_NS = 2 * SECOND  # a swizzle ends by itself, so it must be long enough to have an effect
 ONCE = frozenset({"wipe", "death"})  # at most one of each in a run, so that other nodes keep a copy of the data
 # These may have no effect: a crash point may not be reached, a disk may be empty, and a link may already be down.
@@ -107,15 +107,15 @@ MAY_MISS = frozenset({"point", "rot", "swizzle", *OF_CONNECTIONS})
 CORE = tuple(kind for kind in CLASSES if kind not in ("busy", "sigterm", *OF_CONNECTIONS))
 BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle", *OF_CONNECTIONS})
 
-AIM_WITHIN_NS = 10 * SECOND  # an aimed fault waits this long for its place
+TARGET_WAIT_NS = 10 * SECOND  # a targeted fault waits this long for its place
 SHORT_PAUSES_S = (0.2, 0.6, 1.2, 1.2, 2.5, 5.0)  # let others overtake, and let timeouts expire
 LONG_PAUSES_S = (20.0, 45.0, 45.0, 75.0)  # outlast the usual leases
-DOWN_S = (0.25, 0.25, 0.25, 0.5, 2.0)  # until the restart after an aimed crash; mostly brief, to allow more crashes
+DOWN_S = (0.25, 0.25, 0.25, 0.5, 2.0)  # until the restart after a targeted crash; mostly brief, to allow more crashes
 
 Rate = tuple[int, Sequence[float]]  # the mean ns between two faults, and the seconds that one may last
-Aims = Mapping[str, Rate]  # by kind
-# The aimed faults of a seed that is not focused (see below).
-MIXED: Aims = {
+FaultMix = Mapping[str, Rate]  # by kind
+# The targeted faults of a seed that is not focused (see below).
+MIXED: FaultMix = {
     "pause": (6 * SECOND, SHORT_PAUSES_S * 2 + LONG_PAUSES_S),
     "crash": (12 * SECOND, DOWN_S),
     "kill": (12 * SECOND, DOWN_S),
@@ -123,23 +123,23 @@ MIXED: Aims = {
     "stall": (6 * SECOND, SHORT_PAUSES_S),
     "sigterm": (12 * SECOND, DOWN_S),
 }
-# Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds are *focused*:
+# Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds are focused:
 # they use one entry of ``FOCUSED``, and no other class of faults.
-POWER_CUTS: Aims = {"crash": (SECOND // 2, DOWN_S)}  # for hosts with disks; those without files will be spared
-CONNECTIONS: Aims = {
+POWER_CUTS: FaultMix = {"crash": (SECOND // 2, DOWN_S)}  # for hosts with disks; those without files are skipped
+CONNECTIONS: FaultMix = {
     "reset": (4 * SECOND, (0.0,)),
     "stall": (SECOND // 2, SHORT_PAUSES_S),
     "pause": (3 * SECOND, SHORT_PAUSES_S),  # for an app that sends nothing
 }
-RESETS: Aims = {"reset": (SECOND // 2, (0.0,))}  # for worlds with real servers, where a commit may lose its reply
-DEPLOYS: Aims = {"sigterm": (2 * SECOND, DOWN_S)}
-# For isolated worlds. These are not aimed, but begin at random times, with these intervals and lengths.
-PARTITIONS: Aims = {
+RESETS: FaultMix = {"reset": (SECOND // 2, (0.0,))}  # for worlds with real servers, where a commit may lose its reply
+DEPLOYS: FaultMix = {"sigterm": (2 * SECOND, DOWN_S)}
+# For isolated worlds. These are not targeted, but begin at random times, with these intervals and lengths.
+PARTITIONS: FaultMix = {
     "partition": (3 * SECOND, (0.6, 1.2, 2.5, 5.0, 10.0)),
     "one_way": (8 * SECOND, SHORT_PAUSES_S),
     "loss": (8 * SECOND, SHORT_PAUSES_S),
 }
-FOCUSED: Sequence[Aims] = (
+FOCUSED: Sequence[FaultMix] = (
     {"pause": (SECOND // 2, SHORT_PAUSES_S)},
     {"pause": (2 * SECOND, LONG_PAUSES_S)},
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
@@ -151,8 +151,8 @@ FOCUSED: Sequence[Aims] = (
 )
 FOCUS_CHANCE = 0.6  # probability that a seed is focused, in a world without hosts
 HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entries of ``FOCUSED`` apply
-UNAIMED_CHANCE = 0.3  # probability that a focused seed also has faults of its class at random times
-ONE_VICTIM_CHANCE = 0.6  # probability that all aimed faults hit one machine, while the others continue to send it work
+UNTARGETED_CHANCE = 0.3  # probability that a focused seed also has faults of its class at random times
+ONE_VICTIM_CHANCE = 0.6  # probability that all targeted faults hit one machine, while the others keep sending it work
 
 
 def draw_plan(
@@ -174,21 +174,21 @@ def draw_plan(
     is_subset = world.seed.stream("nemesis").random() < 0.5
     names = [node.name for node in world.nodes]
     plan: list[Planned] = []
-    aims = _draw_aims(world, classes) if aimed and any(map(_runs_an_app, world.nodes)) else {}
-    victims = _draw_victims(world, aims) if aims else []
+    mix = _draw_mix(world, classes) if aimed and any(map(_runs_an_app, world.nodes)) else {}
+    victims = _draw_victims(world, mix) if mix else []
     for kind in classes:
         rng = world.seed.stream(f"nemesis/{kind}")
         is_included = chance(rng, SWARM_CHANCE) or not is_subset
-        if aims in FOCUSED:
-            is_included = kind in aims
+        if mix in FOCUSED:
+            is_included = kind in mix
         if not is_included or not names:
             continue
-        if aims is PARTITIONS:
-            plan += _at_random_times(rng, kind, names, seconds, aims[kind])
+        if mix is PARTITIONS:
+            plan += _at_random_times(rng, kind, names, seconds, mix[kind])
             continue
-        if kind in aims:
-            plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, victims, round(seconds * 1e9))
-        if (aims in FOCUSED and not chance(rng, UNAIMED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
+        if kind in mix:
+            plan += _targeted(world.seed.stream(f"nemesis/{kind}/aimed"), kind, mix, victims, round(seconds * 1e9))
+        if (mix in FOCUSED and not chance(rng, UNTARGETED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
             continue
         plan += _at_random_times(rng, kind, names, seconds)
     if world.scheduler.is_isolated and _has_hosts(world):
@@ -211,7 +211,7 @@ def _limit_jump(fault: Planned) -> Planned:
 def _usual_classes(world: World) -> list[str]:
     left_out: Sequence[str] = OF_CONNECTIONS
     if _has_hosts(world):
-        left_out = ON_REQUEST if _has_disks(world) else FOR_GOOD
+        left_out = ON_REQUEST if _has_disks(world) else PERMANENT
     if not _has_hosts(world) or not world.scheduler.is_isolated:
         left_out = (*left_out, "sigterm")
     return [kind for kind in CLASSES if kind not in left_out]
@@ -232,29 +232,29 @@ def _runs_an_app(node: SimNode[Any]) -> bool:
     return bool(app_of(node.node)) or waits_in_app(node.owner)
 
 
-def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
+def _draw_mix(world: World, classes: Sequence[str]) -> FaultMix:
     """Draw whether this seed is focused. Returns an entry of ``FOCUSED`` that suits the world, or else ``MIXED``."""
-    choices = [aims for aims in FOCUSED if aims.keys() & classes]
+    choices = [mix for mix in FOCUSED if mix.keys() & classes]
     if not _has_disks(world):
-        choices = [aims for aims in choices if aims is not POWER_CUTS]
+        choices = [mix for mix in choices if mix is not POWER_CUTS]
     # Only sockets have places for faults of connections. The links of nodes get them at random times.
     if not _has_hosts(world) or not {*OF_CONNECTIONS} & {*classes}:
-        choices = [aims for aims in choices if aims is not CONNECTIONS]
+        choices = [mix for mix in choices if mix is not CONNECTIONS]
     if not world.scheduler.is_isolated or len(world.nodes) < 2:
-        choices = [aims for aims in choices if aims is not PARTITIONS]
+        choices = [mix for mix in choices if mix is not PARTITIONS]
     if not world._server_hosts:
-        choices = [aims for aims in choices if aims is not RESETS]
+        choices = [mix for mix in choices if mix is not RESETS]
     rng = world.seed.stream("nemesis/focus")
     focus = rng.choice(choices or [MIXED])
     return focus if chance(rng, HOSTS_FOCUS_CHANCE if _has_hosts(world) else FOCUS_CHANCE) else MIXED
 
 
-def _draw_victims(world: World, aims: Aims) -> list[str]:
+def _draw_victims(world: World, mix: FaultMix) -> list[str]:
     rng = world.seed.stream("nemesis/victims")
     names = [node.name for node in world.nodes if _runs_an_app(node)]
     # A real server has no source lines to target, so it would be wasted as the only victim.
     apps = [name for name in names if name not in world._server_hosts or len(world.named(name).programs) > 1]
-    return [rng.choice(apps or names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
+    return [rng.choice(apps or names)] if chance(rng, ONE_VICTIM_CHANCE) and mix is not POWER_CUTS else names
 
 
 def _at_random_times(
@@ -279,13 +279,13 @@ def _at_random_times(
     return plan
 
 
-def _aimed(rng: Random, kind: str, aims: Aims, names: Sequence[str], end: int) -> list[Planned]:
-    between, durations = aims[kind]
+def _targeted(rng: Random, kind: str, mix: FaultMix, names: Sequence[str], end: int) -> list[Planned]:
+    between, durations = mix[kind]
     plan: list[Planned] = []
     at = 0 if chance(rng, 0.3) else exponential(rng, between)  # an app may do all its work at once
     while at < end:
-        parameters = (rng.choice(names), AIMED, "", rng.choice(durations))
-        plan.append(Planned(at, min(AIM_WITHIN_NS, end - at), kind, parameters, f"{kind}.aimed.{len(plan) + 1}"))
+        parameters = (rng.choice(names), TARGETED, "", rng.choice(durations))
+        plan.append(Planned(at, min(TARGET_WAIT_NS, end - at), kind, parameters, f"{kind}.aimed.{len(plan) + 1}"))
         at += exponential(rng, between)
     return plan
 

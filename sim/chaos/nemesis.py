@@ -2,8 +2,8 @@
 
 The name is Jepsen's, for the process that injects faults.
 
-A fault is *drawn* if it comes from the seed (``draws.py``), and not from a replay file or from the test. It is *aimed*
-if it has no fixed time, but *strikes* when the app reaches a certain line (``awaits.py``).
+A fault is drawn if it comes from the seed (``draws.py``), and not from a replay file or from the test. It is targeted
+if it has no fixed time, but strikes when the app reaches a certain line (``awaits.py``).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.awaits import Trap, Traps, Visit
 from sim.chaos.crash_points import arm
-from sim.chaos.draws import AIM_WITHIN_NS, CLASSES, MAY_MISS, OF_CONNECTIONS, is_about
+from sim.chaos.draws import CLASSES, MAY_MISS, OF_CONNECTIONS, TARGET_WAIT_NS, is_about
 from sim.host import Host
 
 if TYPE_CHECKING:
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 RETRY_NS = SECOND  # before a failed start of a node is retried
 RECHECK_NS = SECOND // 4  # between checks of a fault that could not begin, or has had no effect yet
 GRACE_NS = 15 * SECOND  # the longest extension of a run for such faults
-# No aimed fault strikes for this time after a long pause, so that a stale write of the resumed process can do harm.
+# No targeted fault strikes for this time after a long pause, so that a stale write of the resumed process can do harm.
 QUIET_NS = 2 * SECOND
-# A paused process reaches no line at which a fault could strike. So the run, and the aimed faults that still wait, last
+# A paused process reaches no line at which a fault could strike. So the run, and the pending targeted faults, last
 # at least for this time after the first long pause.
 OVERTIME_NS = QUIET_NS + 4 * SECOND
 # From a targeted crash until this time after its restart, no such crash hits another machine. That machine may be about
@@ -70,10 +70,10 @@ class Nemesis:
         self._stopping: set[SimNode] = set()  # the hosts whose programs have got SIGTERM, and still run
         self._number = 0  # the number of the latest action
         self._began = 0  # when ``run`` was called; the times of the plan count from there
-        self._traps = Traps(world.seed, world.loop.now)  # for aimed pauses, crashes and kills
-        self._connection_traps = Traps(world.seed, world.loop.now)  # for aimed resets and stalls
+        self._traps = Traps(world.seed, world.loop.now)  # for targeted pauses, crashes and kills
+        self._connection_traps = Traps(world.seed, world.loop.now)  # for targeted resets and stalls
         self._overtime = 0  # the end of ``OVERTIME_NS``
-        self._aimed_pauses: dict[Fault, float] = {}  # with their seconds
+        self._targeted_pauses: dict[Fault, float] = {}  # with their seconds
         # A host may use no disk, clock or datagram. Waiting for an effect of those faults would only prolong each run.
         self._waits_for_effects = not any(isinstance(node, Host) for node in world.nodes)
 
@@ -97,7 +97,7 @@ class Nemesis:
         number = len(world.waits) - 1
         for planned in self.plan:
             if planned.is_aimed:
-                self._aim(planned)
+                self._set_trap(planned)
             else:
                 self._at(began + planned.begin, partial(self._begin, planned, began + planned.begin))
         try:
@@ -120,7 +120,7 @@ class Nemesis:
 
     def _is_quiet(self) -> bool:
         """Whether a long pause has just ended."""
-        ends = (fault.ended for fault, seconds in self._aimed_pauses.items() if seconds > LONG_PAUSE_S)
+        ends = (fault.ended for fault, seconds in self._targeted_pauses.items() if seconds > LONG_PAUSE_S)
         return any(end is not None and self._world.loop.now < end + QUIET_NS for end in ends)
 
     def _run_to(self, until: int) -> None:
@@ -129,7 +129,7 @@ class Nemesis:
             is_due = bool(self._pending) and self._pending[0].at <= until
             stop = self._pending[0].at if is_due else until
             if (world.loop.on_wait is not None or self._stopping) and stop > world.loop.now + RECHECK_NS:
-                world.run_to(world.loop.now + RECHECK_NS)  # an aimed crash or an exit may add a restart meanwhile
+                world.run_to(world.loop.now + RECHECK_NS)  # a targeted crash or an exit may add a restart meanwhile
                 continue
             world.run_to(stop)
             if not is_due:
@@ -137,10 +137,10 @@ class Nemesis:
             heappop(self._pending).run()
 
     def _paused_until(self, longer_than: float = 0.0) -> int:
-        """Return when the last active aimed pause ends, or 0 if there is none."""
+        """Return when the last active targeted pause ends, or 0 if there is none."""
         ends = (
             fault.began + round(seconds * 1e9)
-            for fault, seconds in self._aimed_pauses.items()
+            for fault, seconds in self._targeted_pauses.items()
             if seconds > longer_than and fault.active and self._is_target_alive[fault.key]()
         )
         return max(ends, default=0)
@@ -232,8 +232,8 @@ class Nemesis:
             return node
         return self._world.seed.briefly(f"program/{planned.name}").choice(running)
 
-    def _aim(self, planned: Planned) -> None:
-        """Set a trap for an aimed fault. It is recorded with the place and time of its strike, or with length 0."""
+    def _set_trap(self, planned: Planned) -> None:
+        """Set a trap for a targeted fault. It is recorded with the place and time of its strike, or with length 0."""
         if not planned.length:
             return
         world = self._world
@@ -255,7 +255,7 @@ class Nemesis:
                 return False
             begin = world.loop.now - self._began
             parameters = (name, mark, visit.place, seconds)
-            self._record(replace(planned, begin=begin, length=AIM_WITHIN_NS, parameters=parameters))
+            self._record(replace(planned, begin=begin, length=TARGET_WAIT_NS, parameters=parameters))
             return True
 
         self._record(replace(planned, length=0))
@@ -308,7 +308,7 @@ class Nemesis:
         fault.source_line = visit.source_line
         fault.asked = False
         self._faults.append(fault)
-        self._aimed_pauses[fault] = seconds
+        self._targeted_pauses[fault] = seconds
         self._is_target_alive[fault.key] = lambda: process.alive
         if seconds > LONG_PAUSE_S and not self._overtime:
             self._overtime = fault.began + round(seconds * 1e9) + OVERTIME_NS

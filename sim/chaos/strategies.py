@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.crash_points import POINTS
-from sim.chaos.draws import CLASSES, FOR_GOOD, OF_CONNECTIONS
+from sim.chaos.draws import CLASSES, OF_CONNECTIONS, PERMANENT
 
 Parameters = Callable[[list[str]], st.SearchStrategy[tuple[Any, ...]]]
 
 MILLISECOND = 1_000_000
-KINDS = tuple(kind for kind in CLASSES if kind not in (*FOR_GOOD, "point", "sigterm", *OF_CONNECTIONS))
+KINDS = tuple(kind for kind in CLASSES if kind not in (*PERMANENT, "point", "sigterm", *OF_CONNECTIONS))
 LENGTHS_MS = (100, 500, 2_000, 5_000)  # how long a fault lasts; the first is the simplest
 
 

@@ -1,6 +1,6 @@
 """Simulates older and newer versions of a node in the same mesh.
 
-An *older* node does not know some kinds of link messages, and answers them with ``UnknownKind``. A *newer* node sends
+An older node does not know some kinds of link messages, and answers them with ``UnknownKind``. A newer node sends
 unknown kinds of messages, adds an unknown field to its changes, and can write an unknown operation.
 """
 

@@ -2,8 +2,8 @@
 
 The checker records at each write what the author's node showed. It enforces two rules:
 
-1. No node shows a write without all that its author had seen. This gives *monotonic writes* and *writes follow reads*.
-2. Until it restarts, a node keeps showing what it has shown. This gives *read your writes* and *monotonic reads*.
+1. No node shows a write without all that its author had seen. This gives monotonic writes and writes follow reads.
+2. Until it restarts, a node keeps showing what it has shown. This gives read your writes and monotonic reads.
 
 Source: Terry et al. 1994 (session guarantees); Mahajan, Alvisi and Dahlin 2011 (causal consistency).
 """

@@ -1,7 +1,7 @@
 """Checks that every element added to a set reaches all nodes, and measures how long that takes.
 
-An element is *lost* if it is missing at the end although it was acknowledged, or seen on another node. It is *invented*
-if it appears but was never added. Its *stable latency* is the time from its acknowledgement to the last read that
+An element is lost if it is missing at the end although it was acknowledged, or seen on another node. It is invented
+if it appears but was never added. Its stable latency is the time from its acknowledgement to the last read that
 lacked it.
 
 Source: Jepsen's set-full checker (Kingsbury), which Maelstrom uses for its broadcast and g-set workloads.

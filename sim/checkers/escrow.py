@@ -42,7 +42,7 @@ def _balances(node: Any, space: str, key: str) -> dict[str, _Balance]:
 def check_rights(world: World, key: str, space: str = "main") -> int:
     """Return the counter's true value, or raise ``Violated``. The counter must never have been deleted.
 
-    An actor's *rights* are the amount by which it may still decrement: its increments less its decrements, plus what it
+    An actor's rights are the amount by which it may still decrement: its increments less its decrements, plus what it
     has received from other actors, less what it has transferred to them.
     """
     latest: dict[str, _Balance] = {}

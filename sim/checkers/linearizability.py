@@ -1,6 +1,6 @@
 """Checks whether a history of one object is linearizable, by Wing and Gong's search with Lowe's memoization.
 
-The problem is NP-complete (Gibbons, Korach 1997), so the answer is *unknown* when the budget is used up. The cost grows
+The problem is NP-complete (Gibbons, Korach 1997), so the answer is unknown when the budget is used up. The cost grows
 with the number of operations that overlap. An operation without an end overlaps all later ones, so the search does not
 treat it like the others: see ``_Search``.
 
@@ -88,7 +88,7 @@ def linearizable(
 class _Point(NamedTuple):
     """A state of the search, after some operations have been put in order.
 
-    An operation is *ended* if its result was seen, and *open* otherwise. Equal operations are of one *kind*. A *move*
+    An operation is ended if its result was seen, and open otherwise. Equal operations are of one kind. A move
     is a kind of open operation, together with the state to which it leads. Sets of open operations are bit masks.
     """
 
@@ -101,7 +101,7 @@ class _Point(NamedTuple):
 
 
 class _Search:
-    """A depth-first search for an order. *Ended* operations must be in it, and *open* ones may. These rules prune it.
+    """A depth-first search for an order. Ended operations must be in it, and open ones may. These rules prune it.
     They are safe, since for each valid order that they omit, the search tries another valid one:
 
     - Of equal operations, the ended one that ends first and the open one that was called first come first.

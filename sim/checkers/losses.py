@@ -4,7 +4,7 @@ The checker knows the log position of each write. When a disk is lost or a recor
 disk that has this position. If there is none, the write is excused, until a node that had it in memory stores it again.
 A node that has lost the last copy through corruption must report the damage.
 
-It expects the writes of ``sim/clients/workload.py``. Each adds one *element*, named ``NODE-NUMBER``, to the set "all".
+It expects the writes of ``sim/clients/workload.py``. Each adds one element, named ``NODE-NUMBER``, to the set "all".
 """
 
 from __future__ import annotations
@@ -93,12 +93,12 @@ class Losses:
 
     def take_back(self) -> None:
         """Read the rejected writes of each node and clear them, as an application would."""
-        self.named |= self._handed_back()
+        self.named |= self._rejected_elements()
         for node in self._world.nodes:
             if node.is_member:
                 node.node.space(self._space).clear_rejected_writes()
 
-    def _handed_back(self) -> set[str]:
+    def _rejected_elements(self) -> set[str]:
         """Return the elements whose addition a running node lists in ``rejected_writes``."""
         found: set[str] = set()
         for node in self._world.nodes:
@@ -114,7 +114,7 @@ class Losses:
         Raises ``Violated`` if a rejected write is present or is rejected again, or if a node has lost the last copy of
         a write through corruption without reporting it.
         """
-        if again := self._handed_back():
+        if again := self._rejected_elements():
             raise Violated(f"reported as lost, though the application has seen it: {sorted(again)[:5]}")
         if both := present & self.named:
             raise Violated(f"reported as lost, but still present: {sorted(both)[:5]}")

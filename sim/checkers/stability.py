@@ -3,7 +3,7 @@
 Compaction discards the signed frames, so a fork below that point can no longer be resolved. The checker compares all
 nodes at one moment.
 
-The *floor* of a log is the position up to which a node has compacted it.
+The floor of a log is the position up to which a node has compacted it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Simulated clients that write on every node, and the checks of what they read.
 
 A client makes two writes at a time. The first is a transaction that adds a unique element to the set ``all`` and
-increments the counter ``n``. The second changes a value of another type. An element is *acknowledged* once ``flush``
-has returned on its node, and *seen* once another node has shown it.
+increments the counter ``n``. The second changes a value of another type. An element is acknowledged once ``flush``
+has returned on its node, and seen once another node has shown it.
 
 Checked during the run:
 

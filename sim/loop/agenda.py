@@ -1,6 +1,6 @@
 """Finds out how far an idle world may jump in time, and moves its timers for the jump.
 
-An idle node still has timers, for heartbeats and polls. It marks these as *upkeep* (``transport/upkeep.py``), which may
+An idle node still has timers, for heartbeats and polls. It marks these as upkeep (``transport/upkeep.py``), which may
 be postponed. Any other timer is a deadline that a jump must not pass. ``sim/idle.py`` decides when to jump.
 """
 
@@ -15,7 +15,7 @@ from sim.base.occurrence import OWNER, Occurrence
 from sim.loop.calendar import CalendarEntry, is_live
 from sim.loop.loop import FOR_EVER, SimLoop
 
-# An upkeep timer that is due within this time is *short*. That includes Raft's timers, a dial and a long poll.
+# An upkeep timer that is due within this time is short. That includes Raft's timers, a dial and a long poll.
 SHORT_NS = 5 * SECOND
 
 Mark = Upkeep | UpkeepCall

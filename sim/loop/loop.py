@@ -3,10 +3,10 @@
 asyncio's own ``Task``, ``Future``, ``Queue``, ``TaskGroup`` and ``timeout`` run on it unchanged. It runs two kinds of
 callbacks:
 
-- *Occurrences* are the events of the simulation: a packet arrives, a node's timer fires, a disk write completes. They
+- Occurrences are the events of the simulation: a packet arrives, a node's timer fires, a disk write completes. They
   run one at a time, ordered by time and then by a tie-breaker from their ``Source``. Those scheduled with ``soon`` come
   first, in the order of the calls.
-- *Handles* are asyncio's callbacks. Plain ones run in the order of registration, which asyncio documents. Steps of
+- Handles are asyncio's callbacks. Plain ones run in the order of registration, which asyncio documents. Steps of
   tasks are picked at random, since asyncio promises no order for them. A task that yields with ``sleep(0)`` continues
   after everything that was ready by then.
 

@@ -24,7 +24,7 @@ COPIED_BYTES_MAX = 1 << 20  # a larger file of the project is read in place unti
 
 
 class Folder:
-    """Translates the paths that one host uses into *real* paths, which lead into its copy.
+    """Translates the paths that one host uses into real paths, which lead into its copy.
 
     Call its methods inside ``SimLoop.outside``, or their own file operations would be translated too.
     """

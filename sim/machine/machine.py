@@ -144,10 +144,10 @@ class HeldCallbacks(list[Any]):
 class Process:
     """One run of a program on a machine. After it ends, none of its code runs again, not even finalizers.
 
-    Its callbacks are held back in three cases. A fault has *paused* it. It is *blocked*, because one callback waits in
-    a call such as ``time.sleep``. Or it is *busy*, which means that each step takes time.
+    Its callbacks are held back in three cases. A fault has paused it. It is blocked, because one callback waits in
+    a call such as ``time.sleep``. Or it is busy, which means that each step takes time.
 
-    Each event loop that the program creates gets a further ``Process`` object, a *sibling*, which owns the events of
+    Each event loop that the program creates gets a further ``Process`` object, a sibling, which owns the events of
     that loop. The ``leader`` of a sibling is the process itself.
 
     Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``,

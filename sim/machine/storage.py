@@ -3,7 +3,7 @@
 A batch is durable when its ``commit`` has returned. The simulated ``Env`` runs an offloaded commit after a random
 delay. If the power is cut during that delay, the seed decides the batch's ``Fate``.
 
-A *lying* disk acknowledges a batch that is only in its cache. The next honest commit makes that batch durable, and a
+A lying disk acknowledges a batch that is only in its cache. The next honest commit makes that batch durable, and a
 power cut before then loses it.
 """
 

@@ -33,7 +33,7 @@ def _in_real_time(name: str, why: str, scheduler: Scheduler, original: Function,
 
 
 def _skip_patches(scheduler: Scheduler, /, *_: object, **__: object) -> None:
-    """They would replace the simulated clock and sockets, also in later worlds. Tests of 0.5 may ask for them."""
+    """Skip gevent's patches, which 0.5 tests may call. They would break the clock and sockets of all worlds."""
     _in_real_time("gevent's monkey patching", _GEVENT, scheduler, lambda: None)
 
 

@@ -103,7 +103,7 @@ def _replace_loop(uvloop: Any) -> None:
 
 @isolated_stand_in(os, "getloadavg")
 def _get_load(_: Scheduler, __: Function) -> tuple[float, float, float]:
-    """Report no load. The real load would make runs differ, since Celery sends it with its heartbeats."""
+    """Report no load, as simulated code takes no time. Celery sends the load, so the real one would change each run."""
     return 0.0, 0.0, 0.0
 
 

@@ -37,7 +37,6 @@ class RecordLock(NamedTuple):
 
 
 class OpenFiles:
-
     def __init__(self, process: Process) -> None:
         self.disk = process.machine.files
         self.directory = "" if self.disk is None else self.disk.folder.project

@@ -36,7 +36,7 @@ def bit_rot(world: World) -> None:
 ROUNDS = 4
 
 
-def _is_spared(node: SimNode, any_record: bool, table: str, key: bytes) -> bool:
+def _is_exempt(node: SimNode, any_record: bool, table: str, key: bytes) -> bool:
     """Restrict corruption to the node's own frames, unless ``any_record`` is set."""
     return not any_record and (table != records.FRAMES or records.read_origin(key).node != node.node.id)
 
@@ -54,7 +54,7 @@ def last_copies_rot(world: World) -> None:
         with world.partition([away], others):
             world.run_for(3.0 + rng.random() * 3.0)
             any_record = rng.random() < 0.5
-            away.rot(6 if any_record else 40, spare=partial(_is_spared, away, any_record))
+            away.rot(6 if any_record else 40, spare=partial(_is_exempt, away, any_record))
             if rng.random() < 0.75:
                 away.crash()
                 world.run_for(rng.random())

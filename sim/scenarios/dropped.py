@@ -23,7 +23,7 @@ COMPACTING = NodeConfig(state=StateConfig(gc_interval_s=5.0, fold_frames=8, fold
 
 
 class FlushedWrites:
-    """Records each flushed write by its *generation*: the number of drops that its node knew of."""
+    """Records each flushed write by its generation: the number of drops that its node knew of."""
 
     def __init__(self, world: World) -> None:
         self.world = world

@@ -75,7 +75,7 @@ class SocketLoop(BaseSelectorEventLoop):
 
     @property
     def _selector(self) -> object:
-        """A placeholder, which the ``repr`` of a transport reads."""
+        """A minimal selector, which only the ``repr`` of a transport reads."""
 
         def get_key(descriptor: int) -> SelectorKey:
             sock = self.kernels.sockets[descriptor]

@@ -12,7 +12,7 @@ from typing import Final
 from sim.base.seed import Source
 
 SEGMENT_BYTES_MAX: Final = 32 << 10  # kernels join packets up to about this size
-# Now and then a packet is *split* at a random byte, which exposes a program that expects one read for each write.
+# Now and then a packet is split at a random byte, which exposes a program that expects one read for each write.
 SPLIT_GAP: Final = 4  # the mean number of packets up to the first split; guess: a short test meets one
 SPLIT_GAP_MAX: Final = 32  # it grows to this, since a long connection meets many splits anyway
 TLS_HELLO: Final = re.compile(rb"\x16\x03[\x00-\x04]..[\x01\x02]", re.DOTALL)

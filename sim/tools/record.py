@@ -40,7 +40,7 @@ SAMPLE_INTERVALS_NS = (
     (2 * SECOND, 10 * MILLISECOND),
     (600 * SECOND, 50 * MILLISECOND),
 )
-LOOKS_MAX = 100_000  # samples of all nodes together; beyond it only facts and the trace are kept
+SAMPLES_MAX = 100_000  # samples of all nodes together; beyond it only facts and the trace are kept
 MESSAGE_TEXTS_MAX = 400_000  # later messages are shown by their size only
 VALUE_CHARS_MAX = 240  # per key, as JSON; a longer value is shown by its two ends and a hash
 KEYS_MAX = 40  # per node; further keys are only counted
@@ -68,7 +68,7 @@ class Recorder:
         self.names: dict[str, str] = {}  # the names of machines, by node id
         self.message_texts: dict[tuple[str, str], MessageText] = {}  # by network path and text in the trace
         self.waits: dict[Fault, str] = {}  # where the app waited when a crash, kill or pause began
-        self.left_out = 0  # samples beyond LOOKS_MAX
+        self.left_out = 0  # samples beyond SAMPLES_MAX
         self._count = 0  # samples kept
         self._next_look = 0
         self._last_step = 0
@@ -160,7 +160,7 @@ class Recorder:
         last = looks[-1] if looks else None
         if last is not None and (last.clock, last.members, last.error) == (clock, members, error):
             return
-        if self._count >= LOOKS_MAX:
+        if self._count >= SAMPLES_MAX:
             self.left_out += 1
             return
         if last is not None and last.clock == clock:

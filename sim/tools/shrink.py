@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 RUNS_MAX = 400  # a guess: takes half a minute to two minutes with five nodes
 SHORTEST_NS = 100_000_000  # the lower limit for a wait
-ALONE_MAX = 10  # how many of the last aimed faults are tried alone
+ALONE_MAX = 10  # how many of the last targeted faults are tried alone
 SLOWER = 8  # a shortened wait must be this many times what the run needs without faults; a guess
 
 
@@ -186,7 +186,7 @@ class Shrinker:
     # -- the parts -------------------------------------------------------------------------------------------------
 
     def _try_each_alone(self) -> None:
-        """One aimed fault is often enough, if it may strike at the first visit of its place.
+        """One targeted fault is often enough, if it may strike at the first visit of its place.
 
         Removing the others one by one would keep those that only bring the app to that place at the recorded time.
         """
@@ -250,8 +250,8 @@ class Shrinker:
 def _halved(planned: Planned) -> Planned | None:
     """The fault with half of its duration; None if it is short already."""
     if planned.is_aimed:
-        *aim, seconds = planned.parameters
-        return replace(planned, parameters=(*aim, seconds / 2)) if seconds * 1e9 > SHORTEST_NS else None
+        *target, seconds = planned.parameters
+        return replace(planned, parameters=(*target, seconds / 2)) if seconds * 1e9 > SHORTEST_NS else None
     return replace(planned, length=planned.length // 2) if planned.length > SHORTEST_NS else None
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim import NodeFailed, World
-from sim.base.plan import AIMED, Planned
+from sim.base.plan import TARGETED, Planned
 from sim.servers.scratch import Scratch
 from sim.tools.silence import silent_hosts
 
@@ -88,7 +88,7 @@ def test_a_refused_subprocess_names_the_options_of_reloaders():
 
 
 def test_a_fault_outside_the_lines_of_the_app_is_described_without_a_gap():
-    fault = Planned(0, 1, "reset", ("worker", AIMED, "after sending to redis in ", 0.0))
+    fault = Planned(0, 1, "reset", ("worker", TARGETED, "after sending to redis in ", 0.0))
     assert str(fault).endswith("reset worker after sending to redis")
 
 

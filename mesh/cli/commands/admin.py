@@ -63,7 +63,7 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, d
             raise ControlError(f"nothing was changed: {wrong}") from None
 
 
-class Ending:
+class Revoker:
     """Ends a right in two steps: fetch the log positions up to which writes stay valid, then publish the statement."""
 
     def __init__(self, client: Any, key: AdminKey, trust: Trust, force: bool) -> None:
@@ -176,8 +176,8 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
             if (late := sorted({*others, *held["absent"]})) and not force:
                 why = f"not invited yet, or unreachable: {', '.join(late)}"
                 raise ControlError(why, "start each with --invite and --secret-file, or add --force")
-            ending = Ending(client, key, trust, force)
-            ending.publish(key.sign(Closure(ending.cut())))
+            revoker = Revoker(client, key, trust, force)
+            revoker.publish(key.sign(Closure(revoker.cut())))
         for extension, target in entry_points("close").items():
             load(extension, target)(client)
     Output(json=as_json).value(True, "only invited nodes and clients are admitted")
@@ -290,12 +290,12 @@ def revoke(
             _announce_removal(client, trust.keys(meant) if isinstance(meant, str) else [meant], trust, force)
         behind_ms = held["now_ms"] - now_ms()
         until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
-        ending = Ending(client, key, trust, force)
+        revoker = Revoker(client, key, trust, force)
         if unused:
             revocation = key.revoke_unused(member, trust, until_ms)
         else:
-            revocation = key.revoke(meant, trust, until_ms, ending.cut)
-        ending.publish(revocation)
+            revocation = key.revoke(meant, trust, until_ms, revoker.cut)
+        revoker.publish(revocation)
     Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
     if unused and (users := [each.short for each in trust.keys(member) if not trust.is_revoked(each)]):
         complain(
@@ -332,7 +332,7 @@ def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: 
         )
 
 
-def _spare_renamed(name: str, trust: Trust) -> None:
+def _refuse_if_renamed(name: str, trust: Trust) -> None:
     """Refuse to revoke a name whose invitation was used by a renamed member, which would be revoked too."""
     users = [trust.invitees[key] for key in trust.keys(name) if not trust.is_revoked(key)]
     if others := sorted({each.name for each in users} - {name}):
@@ -380,7 +380,7 @@ def _resolve(member: str, trust: Trust) -> str | NodeId:
     from mesh.cli.input.spelling import choices
 
     names = sorted({each.name for each in trust.invitees.values()})
-    _spare_renamed(member, trust)
+    _refuse_if_renamed(member, trust)
     if member in names:
         return member
     keys = _keys_with_id(member, trust)

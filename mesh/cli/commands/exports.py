@@ -14,7 +14,7 @@ import click
 from click.core import ParameterSource
 
 from mesh.base.escaping import escape
-from mesh.cli.commands.state import Done, confirmation_of, level_of
+from mesh.cli.commands.state import WriteOptions, confirmation_of, level_of
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
@@ -114,7 +114,7 @@ def _exported(doc: Document, space: str) -> Iterator[bytes | dict[str, Any]]:
 @click.argument("file", type=PathName(exists=True, dir_okay=False, allow_dash=True))
 @click.option("--dry-run", is_flag=True, help="Only print what would change.")
 @write_options
-def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
+def import_(file: Path, dry_run: bool, **done: Unpack[WriteOptions]) -> None:
     """Make a space equal to the export in FILE, on all members.
 
     Keys, nested entries and records that FILE lacks are named first, and then deleted. A damaged file changes nothing.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.commands.admin import Ending, administer, force_option, key_option, report_absent
+from mesh.cli.commands.admin import Revoker, administer, force_option, key_option, report_absent
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import F, client_of, join_options, node_options
 from mesh.cli.input.times import now_ms
@@ -196,12 +196,12 @@ def withdraw(
                 remedy += f". These members are unreachable, and may know of other grants: {', '.join(absent)}"
             raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", remedy)
         ends_writes = is_all or any(each.grant.kind in ("space", "namespace") for each in meant)
-        ending = Ending(client, key, trust, force or not ends_writes)
-        cut = ending.cut(trust.keys(name), [each.id for each in meant])
+        revoker = Revoker(client, key, trust, force or not ends_writes)
+        cut = revoker.cut(trust.keys(name), [each.id for each in meant])
         before_ms = trust.next_grant_ms(name, now_ms())
         for right in meant:  # one at a time, since the log positions may be large
             signed = key.sign(Withdrawal(right.id, cut, before_ms, is_all))
-            ending.publish(signed)
+            revoker.publish(signed)
             trust.add([signed])
     _show(trust, [name], as_json)
     report_absent(answer["absent"])

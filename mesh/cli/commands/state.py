@@ -24,7 +24,7 @@ def get(key: str, space: str, data: Path | None, mesh: str | None, as_json: bool
         Output(json=as_json).value(client.ask("get", key=key, space=space))
 
 
-class Done(TypedDict):
+class WriteOptions(TypedDict):
     """The options of every write: the node, the space, and the confirmation to wait for."""
 
     space: str
@@ -36,28 +36,28 @@ class Done(TypedDict):
     timeout: float
 
 
-def level_of(done: Done) -> str | None:
-    return done["confirm"] or ("quorum" if done["disks"] else None)
+def level_of(options: WriteOptions) -> str | None:
+    return options["confirm"] or ("quorum" if options["disks"] else None)
 
 
-def confirmation_of(done: Done) -> str | dict[str, Any] | None:
+def confirmation_of(options: WriteOptions) -> str | dict[str, Any] | None:
     """The field ``confirm`` of a request."""
-    return {"level": level_of(done), "disks": done["disks"]} if done["disks"] else done["confirm"]
+    return {"level": level_of(options), "disks": options["disks"]} if options["disks"] else options["confirm"]
 
 
-def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
-    with client_of(done["data"], done["mesh"]) as client:
+def _write(do: str, key: str, options: WriteOptions, **fields: Any) -> Any:
+    with client_of(options["data"], options["mesh"]) as client:
         return client.ask(
-            do, wait=done["timeout"] + 30, key=key, space=done["space"], confirm=confirmation_of(done),
-            timeout=done["timeout"], **fields,
+            do, wait=options["timeout"] + 30, key=key, space=options["space"], confirm=confirmation_of(options),
+            timeout=options["timeout"], **fields,
         )  # fmt: skip
 
 
-def _report(key: str, done: Done, value: Any = None, *, has_result: bool = False) -> None:
+def _report(key: str, options: WriteOptions, value: Any = None, *, has_result: bool = False) -> None:
     """Report a finished write as JSON. In text mode, print only its value, and only if it ``has_result``."""
-    out = Output(json=done["as_json"])
-    if done["as_json"]:
-        out.value({"key": key, "value": value, "durable": True, "confirmed": level_of(done)})
+    out = Output(json=options["as_json"])
+    if options["as_json"]:
+        out.value({"key": key, "value": value, "durable": True, "confirmed": level_of(options)})
     elif has_result:
         out.value(value)
 
@@ -67,12 +67,12 @@ def _with_value(do: str, help_text: str) -> click.Command:
     @click.argument("key", shell_complete=complete_key)
     @click.argument("value")
     @write_options
-    def write(key: str, value: str, **done: Unpack[Done]) -> None:
+    def write(key: str, value: str, **options: Unpack[WriteOptions]) -> None:
         from mesh.cli.output.values import parse
 
         parsed = parse(value)
-        _write(do, key, done, value=parsed)
-        _report(key, done, parsed)
+        _write(do, key, options, value=parsed)
+        _report(key, options, parsed)
 
     made: click.Command = write
     return made
@@ -83,8 +83,8 @@ def _with_amount(name: str, sign: int, help_text: str) -> click.Command:
     @click.argument("key", shell_complete=complete_key)
     @click.argument("n", type=int, default=1)
     @write_options
-    def write(key: str, n: int, **done: Unpack[Done]) -> None:
-        _report(key, done, _write("incr", key, done, amount=sign * n), has_result=True)
+    def write(key: str, n: int, **options: Unpack[WriteOptions]) -> None:
+        _report(key, options, _write("incr", key, options, amount=sign * n), has_result=True)
 
     made: click.Command = write
     return made
@@ -100,25 +100,25 @@ remove = _with_value("remove", "Remove VALUE from the set KEY, if it is a member
 @command()
 @click.argument("key", shell_complete=complete_key)
 @write_options
-def edit(key: str, **done: Unpack[Done]) -> None:
+def edit(key: str, **options: Unpack[WriteOptions]) -> None:
     """Edit the text KEY in $EDITOR, and send your changes. Changes by others in the meantime are kept."""
     from mesh.cli.input.editor import edited
 
-    with client_of(done["data"], done["mesh"]) as client:
-        base = client.ask("text", key=key, space=done["space"])
+    with client_of(options["data"], options["mesh"]) as client:
+        base = client.ask("text", key=key, space=options["space"])
     with edited(base) as new:
         if new != base:
-            _write("edit", key, done, base=base, new=new)
-    _report(key, done, new)
+            _write("edit", key, options, base=base, new=new)
+    _report(key, options, new)
 
 
 @command()
 @click.argument("key", shell_complete=complete_key)
 @write_options
-def delete(key: str, **done: Unpack[Done]) -> None:
+def delete(key: str, **options: Unpack[WriteOptions]) -> None:
     """Delete KEY and everything below it."""
-    _write("delete", key, done)
-    _report(key, done)
+    _write("delete", key, options)
+    _report(key, options)
 
 
 @command()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 import click
 
-from mesh.cli.commands.state import Done, confirmation_of, level_of
+from mesh.cli.commands.state import WriteOptions, confirmation_of, level_of
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, add_join_options, client_of, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
@@ -44,7 +44,7 @@ def import_(
     sheet: str | None,
     update: bool,
     dry_run: bool,
-    **done: Unpack[Done],
+    **write: Unpack[WriteOptions],
 ) -> None:
     """Store the rows of FILE in the table NAME: all of them, or none.
 
@@ -90,12 +90,12 @@ def import_(
     cls = load_model(model)
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
-    request |= {"space": done["space"], "confirm": confirmation_of(done), "timeout": done["timeout"]}
-    with client_of(done["data"], done["mesh"]) as client, ExitStack() as opened:
+    request |= {"space": write["space"], "confirm": confirmation_of(write), "timeout": write["timeout"]}
+    with client_of(write["data"], write["mesh"]) as client, ExitStack() as opened:
         progress = opened.enter_context(closing(ProgressLine()))
         options: dict[str, Any] = {"file_name": file.name, "encoding": encoding, "sheet_name": sheet}
         if update:
-            options["look_up"] = partial(look_up, client, done["space"], name)
+            options["look_up"] = partial(look_up, client, write["space"], name)
         try:
             with explaining_disk_errors(source):
                 stream = opened.enter_context(seekable(file))
@@ -104,14 +104,14 @@ def import_(
         except BadFile as refused:
             progress.close()
             raise _report(refused, source) from None
-    confirmed = None if dry_run else level_of(done)
-    report = {"space": done["space"], "table": name, **counts, "durable": not dry_run, "confirmed": confirmed}
+    confirmed = None if dry_run else level_of(write)
+    report = {"space": write["space"], "table": name, **counts, "durable": not dry_run, "confirmed": confirmed}
     would = "would be " if dry_run else ""
     if counts["reset"]:
         text = f"fields without a column {would or 'were '}reset to their defaults: {', '.join(counts['reset'])}"
         complain(text, "--update keeps such fields")
     summary = f"{counts['added']} {would}added, {counts['replaced']} {would}{'updated' if update else 'replaced'}"
-    Output(json=done["as_json"]).value(report, summary)
+    Output(json=write["as_json"]).value(report, summary)
 
 
 def _report(refused: BadFile, source: str) -> Misused:

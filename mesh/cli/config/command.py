@@ -68,7 +68,7 @@ class MemberCommand(Command):
             raise
         if not ctx.resilient_parsing:
             from mesh.cli.config.configuration import Configuration
-            from mesh.compat.cli.ignored_variables import spare_older_nodes
+            from mesh.compat.cli.ignored_variables import exempt_older_nodes
 
             file, assignments = map(ctx.params.pop, _OWN_OPTIONS)
             is_variable = ctx.get_parameter_source("config_file") is click.core.ParameterSource.ENVIRONMENT
@@ -79,7 +79,7 @@ class MemberCommand(Command):
             if is_stray:
                 configuration.warnings.append(("GOSSAMER_CONFIG is ignored", "name a file that ends in .toml"))
             configuration.apply(ctx)
-            spare_older_nodes(configuration, ctx)
+            exempt_older_nodes(configuration, ctx)
             ctx.meta[_CONFIGURATION] = configuration
         return rest
 

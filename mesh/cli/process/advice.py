@@ -48,7 +48,7 @@ def warn_of_dropped_options(options: UpOptions, data: Path) -> None:
             f"the last start of this node had --listen {last.listen}, but this one does not",
             "give it again if members or a firewall rely on that address",
         )
-    if options.recalls and not (options.is_mesh_given or options.data or last.secret_file):
+    if options.uses_saved_credentials and not (options.is_mesh_given or options.data or last.secret_file):
         _warn_of_dropped_mesh(options, data, is_first_start=last.start is None)
 
 

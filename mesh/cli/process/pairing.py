@@ -26,7 +26,7 @@ from mesh.transport.pairing import Offer
 from mesh.transport.system.private_files import make_private_folder
 
 
-class _Place(NamedTuple):
+class _NodeLocation(NamedTuple):
     """The data directory and the name that a paired node would have."""
 
     name: str
@@ -70,7 +70,7 @@ class _Applicant:
         self._env = env
         self._options = options
         self._seed = env.entropy(KEY_BYTES)  # for a directory that has no key yet
-        self._places: dict[Offer, _Place] = {}
+        self._places: dict[Offer, _NodeLocation] = {}
 
     def introduce(self, offer: Offer) -> tuple[Identity, str]:
         """Return the key and the name with which this node would join. Raises ``Skipped``."""
@@ -93,7 +93,7 @@ class _Applicant:
         except OSError as failed:
             raise ControlError(f"{place.data}: {failed.strerror}", "check its owner, or use --data") from None
 
-    def store(self, granted: Granted) -> _Place:
+    def store(self, granted: Granted) -> _NodeLocation:
         """Save the result of pairing. For an invitation, the node keeps only the proof that it has used it."""
         offer = granted.offer
         name, data = place = self._places[offer]
@@ -129,8 +129,8 @@ def _is_local(data: Path, mesh: str) -> bool:
     return all(is_loopback(address) for address in known_addresses(data))
 
 
-def _free_place(options: UpOptions) -> _Place:
+def _free_place(options: UpOptions) -> _NodeLocation:
     for name, data in candidates(with_pairing(options)):
         if not is_running(data):
-            return _Place(name, data)
+            return _NodeLocation(name, data)
     raise ControlError(f"a node is already running with the data directory {data}", "stop it first: gossamer leave")

@@ -47,7 +47,7 @@ class Plan(NamedTuple):
     service: Service
 
 
-class _Typed(NamedTuple):
+class _GivenCommand(NamedTuple):
     """The command that the user has given after ``--``."""
 
     verb: list[str]  # up, or run and its file
@@ -59,7 +59,7 @@ class _Typed(NamedTuple):
 def plan_service(words: Sequence[str], node: Path | None, mesh: str | None) -> Plan:
     """Choose the node and the command of the service. Raises ``ControlError``, and click's errors for ``words``."""
     environment = dict(os.environ)
-    typed = _read_words(words, environment) if words else _Typed(["up"], {})
+    typed = _read_words(words, environment) if words else _GivenCommand(["up"], {})
     data = _choose_node(typed.node or node, typed.mesh or mesh).absolute()
     last = recall(data).start or _unrecorded_start(data)
     if last.has_agents and not words:
@@ -85,7 +85,7 @@ def plan_service(words: Sequence[str], node: Path | None, mesh: str | None) -> P
     return Plan(name_of(data), data, arguments, service)
 
 
-def _read_words(words: Sequence[str], environment: dict[str, str]) -> _Typed:
+def _read_words(words: Sequence[str], environment: dict[str, str]) -> _GivenCommand:
     root = click.get_current_context().find_root()
     assert isinstance(root.command, click.Group)
     verb, *rest = words
@@ -107,7 +107,7 @@ def _read_words(words: Sequence[str], environment: dict[str, str]) -> _Typed:
         raise Misused(wrong.reason, wrong.remedy) from None
     node = ctx.params["data"] or ctx.params["name"]
     mesh = None if ctx.get_parameter_source("mesh") is ParameterSource.DEFAULT else ctx.params["mesh"]
-    return _Typed([verb] if file is None else [verb, str(file)], options, node and Path(node), mesh)
+    return _GivenCommand([verb] if file is None else [verb, str(file)], options, node and Path(node), mesh)
 
 
 def _choose_node(node: Path | None, mesh: str | None) -> Path:

@@ -103,12 +103,12 @@ def read_secret(path: Path | None) -> str | None:
 
 def secret_file_of(options: UpOptions, data: Path) -> Path | None:
     """The secret file that is given, or else the one that ``data`` remembers."""
-    return recall_secret_file(data) if options.recalls else options.secret_file
+    return recall_secret_file(data) if options.uses_saved_credentials else options.secret_file
 
 
 def read_remembered_secret(options: UpOptions, data: Path) -> str | None:
     """The secret with which a start without a secret option continues. Raises ``ControlError``."""
-    path = recall_secret_file(data) if options.recalls else None
+    path = recall_secret_file(data) if options.uses_saved_credentials else None
     if path is not None and not os.path.isfile(path):  # noqa: PTH113 - also False without the permission
         # Without its secret, the node would take writes that no member sees.
         raise ControlError(
@@ -152,7 +152,7 @@ def build_node(options: UpOptions, secret: str | None, name: str, data: Path) ->
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
-    is_plain = options.recalls and options.is_named_by_host and not options.is_mesh_given
+    is_plain = options.uses_saved_credentials and options.is_named_by_host and not options.is_mesh_given
     options = with_pairing(with_invitation(options))
     taken = None
     for name, data in candidates(options):
@@ -227,7 +227,7 @@ def _remember_start(options: UpOptions, name: str, data: Path) -> None:
             member_of=options.paired and str(options.paired.data.resolve()),
             start=_this_start(options, name),
         )
-        if not options.recalls:
+        if not options.uses_saved_credentials:
             # A pipe, as from `<(…)`, cannot be read again.
             remember(data, secret_file=str(given.absolute()) if given and given.is_file() else None)
         if options.is_named_by_host and data == next(candidates(options))[1]:

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpOptions:
-
     name: str | None
     mesh: str
     secret_file: Path | None
@@ -72,7 +71,7 @@ class UpOptions:
         return not (self.name or self.data or self.beside)
 
     @property
-    def recalls(self) -> bool:
+    def uses_saved_credentials(self) -> bool:
         """Whether no option sets the credentials, so that those saved in the data directory apply."""
         return self.remembers and self.secret_file is None and self.invite is None and not self.open
 
@@ -115,7 +114,7 @@ def in_machine_mesh(options: UpOptions) -> UpOptions:
 
     They stay as they are on a machine that is not paired, and if they choose a secret, a directory or another mesh.
     """
-    if not options.recalls or options.pair_code is not None or options.data is not None:
+    if not options.uses_saved_credentials or options.pair_code is not None or options.data is not None:
         return options
     data = find_machine_node()
     if data is None or (options.is_mesh_given and options.mesh != mesh_of(data)):
@@ -156,7 +155,7 @@ def _has_old_secret(data: Path, latest: Path) -> bool:
 
 def with_pairing(options: UpOptions) -> UpOptions:
     """``options`` with the mesh, name and directory of the paired node that they mean, if any."""
-    if not options.recalls:
+    if not options.uses_saved_credentials:
         return options
     data = _find_paired(options.data, options.mesh if options.is_mesh_given else None, options.name)
     if data is None:
@@ -167,7 +166,7 @@ def with_pairing(options: UpOptions) -> UpOptions:
 
 def with_role(options: UpOptions, data: Path) -> UpOptions:
     """``options`` with the machine and the keeper flag that apply. A plain start continues with the last ones."""
-    last = recall(data) if options.recalls else Remembered()
+    last = recall(data) if options.uses_saved_credentials else Remembered()
     keeper = last.keeper if options.keeper is None else options.keeper
     return replace(options, machine=options.machine or last.machine, keeper=keeper)
 

@@ -30,7 +30,7 @@ FIRST_FORMAT = 4  # first data format of the releases that read these variables
 DEFAULT_MESH = "default"
 
 
-def spare_older_nodes(configuration: Configuration, ctx: click.Context) -> None:
+def exempt_older_nodes(configuration: Configuration, ctx: click.Context) -> None:
     """Ignore the variables that would give a node from before 0.4 another name or mesh."""
     keys = [key for key in ("name", "mesh") if key in configuration.entries and configuration.entries[key].is_variable]
     if not keys:

@@ -53,7 +53,7 @@ KEEP_MIN_MS = 1000
 log = escaping_logger("gossamer.tasks")
 
 
-class Advance(NamedTuple):
+class JournalProgress(NamedTuple):
     """The progress of a journal, for comparing copies. It never decreases while the journal grows."""
 
     is_completed: bool
@@ -63,7 +63,7 @@ class Advance(NamedTuple):
     commands: int
 
     @classmethod
-    def of(cls, status: Status) -> Advance:
+    def of(cls, status: Status) -> JournalProgress:
         is_canceled = status.state in ("canceled", "rejected")
         return cls(
             status.state == "completed",
@@ -180,7 +180,7 @@ class TaskImport:
         lines = await self._read(self._context.id if self._context.id in holders else holders[0], best)
         entries, status = format_2.read_journal(self._id, lines, format_2.read_notes(sources.values()))
         for record in own:
-            if await self._advance_of(record) >= Advance.of(status):
+            if await self._advance_of(record) >= JournalProgress.of(status):
                 return False
         if records:
             self._wait_for_turn(holders, records)
@@ -297,14 +297,14 @@ class TaskImport:
                 await self._add_notes(winner, record.header.notes)
                 await self._drop(record, advance)
 
-    async def _advance_of(self, record: Record) -> Advance:
+    async def _advance_of(self, record: Record) -> JournalProgress:
         journal = self._store.journal(record.header)
         await journal.open()
         if journal.status.end is not None and is_dropped(journal.status.end):
             raise self._waits_for("another member that is importing it")
-        return Advance.of(journal.status)
+        return JournalProgress.of(journal.status)
 
-    async def _drop(self, record: Record, judged: Advance | None = None) -> None:
+    async def _drop(self, record: Record, judged: JournalProgress | None = None) -> None:
         """End a record, unless it has got further than it was ``judged`` to be.
 
         So a record is dropped only while another one is ahead of it, and two members never drop both.
@@ -316,7 +316,7 @@ class TaskImport:
         journal.is_exclusive = True
         async with asyncio.timeout(ANSWER_S):
             end = dropped(self._context.now_ms())
-            if not await journal.finish(end, lambda: judged in (None, Advance.of(journal.status))):
+            if not await journal.finish(end, lambda: judged in (None, JournalProgress.of(journal.status))):
                 raise self._waits_for("a copy that is running")
 
     async def _add_notes(self, record: Record, notes: dict[str, bytes]) -> None:

@@ -94,7 +94,7 @@ class ClientBatch:
         if not self._writes:
             return
         with suppress(NoSuchRequest):  # that member lacks batches too, so the client takes another or names it
-            await self._rehearse()
+            await self._dry_run()
         first, *others = self._tables
         request = partial(requests.WriteBatch, others=[table._target() for table in others], writes=self._writes)
         failed = await first._write("batch", request)
@@ -104,7 +104,7 @@ class ClientBatch:
             missing.add_note(f"The table {self._tables[write.table]._key!r} has no such record. Nothing was written.")
             raise missing
 
-    async def _rehearse(self) -> None:
+    async def _dry_run(self) -> None:
         """Raise ``InvalidValue`` if a write would fail with a model's own code, which the member cannot run.
 
         One write may build on another, so all writes to such a table are made on a copy of their records.

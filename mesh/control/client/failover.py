@@ -62,7 +62,7 @@ Locate: TypeAlias = Callable[[], tuple[Mesh, tuple[str | Source, ...]]]
 """Returns the keys of the mesh, and addresses of members or registries. It may block, and raises
 ``MeshUnreachable``."""
 
-_LIVING: set[Failover] = set()  # asyncio holds their tasks only weakly
+_ACTIVE: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
 def locate_by_address(
@@ -116,8 +116,8 @@ class Failover:
         self._better: list[str] = []  # the address of a member that reaches more others, or has more rights
         self._stronger: list[str] = []  # see ``Changes``
         self.is_member_revoked = False  # only a member that the program has chosen is used then
-        self._look_now = asyncio.Event()  # starts a search for a better member
-        self._looks = 0  # how many such searches have ended
+        self._search_now = asyncio.Event()  # starts a search for a better member
+        self._searches = 0  # how many such searches have ended
         self._used: dict[str, int] = {}  # in which round an address took this client, and sent it away at once
         self._trouble = "no member has answered"
         self._is_hopeless = False
@@ -126,7 +126,7 @@ class Failover:
         self._changed = asyncio.Event()
         self._is_wanted = asyncio.Event()
         keep(self)  # in a fork its sockets are closed already, and finalizers would only complain
-        _LIVING.add(self)
+        _ACTIVE.add(self)
         self._life = start_later(self._live(), "client")
 
     async def close(self) -> None:
@@ -142,7 +142,7 @@ class Failover:
                 self._loop.call_soon_threadsafe(self._life.cancel)
         elif self.is_open and isinstance(self.env, SystemEnv) and self._owns_env:
             self.is_open = False
-            _LIVING.discard(self)
+            _ACTIVE.discard(self)
             self.env.abandon()
 
     def known(self, what: str) -> Self:
@@ -190,11 +190,11 @@ class Failover:
 
     async def leaves(self, session: LinkSession, patience_s: float) -> bool:
         """Search for a better member now. Return whether ``session`` is replaced by that, or within ``patience_s``."""
-        looks = self._looks
-        self._look_now.set()
+        looks = self._searches
+        self._search_now.set()
         with suppress(TimeoutError):
             async with asyncio.timeout(patience_s or self._timeout_s):
-                while session.is_open and not session.is_leaving and (patience_s or self._looks == looks):
+                while session.is_open and not session.is_leaving and (patience_s or self._searches == looks):
                     await self._changed.wait()
         return session.is_leaving or not session.is_open
 
@@ -244,7 +244,7 @@ class Failover:
                     await self._is_wanted.wait()
         finally:
             self.is_open = False
-            _LIVING.discard(self)
+            _ACTIVE.discard(self)
             if not self._loop.is_closed():
                 for each in [*self._sessions]:
                     each.close()
@@ -351,7 +351,7 @@ class Failover:
                     self.members = {}
                     self.agents = {}
                 elif _online(changes.members, stronger):
-                    self._look_now.set()
+                    self._search_now.set()
                 self._stronger = stronger
                 _apply(self.members, changes.members)
                 _apply(self.agents, changes.agents)
@@ -392,15 +392,15 @@ class Failover:
         pause = LOOK_S
         while True:
             with Upkeep():
-                await wait_for_event(self._look_now, pause)
-            self._look_now.clear()
+                await wait_for_event(self._search_now, pause)
+            self._search_now.clear()
             if self._session is not session:
                 continue
             if await self._find_stronger(session, self.members, self._stronger):
                 session.is_leaving = True  # requests under way end there
                 session.on_leaving()
                 return
-            self._looks += 1
+            self._searches += 1
             self._notify()
             down = [each for each in self.members.values() if each.state == "down"]
             alive = _alive(self.members.values())

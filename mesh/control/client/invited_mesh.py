@@ -15,7 +15,7 @@ from mesh.trust.trust import Trust
 
 @dataclass(frozen=True, slots=True, repr=False)
 class InvitedMesh(Mesh):
-    """A client's key, ``identity``, and the signed ``statements`` that admit it, from the mesh's root statement on."""
+    """A client's key, ``identity``, and the signed ``statements`` that admit it, beginning with the mesh's charter."""
 
     identity: Identity
     statements: Sequence[bytes]

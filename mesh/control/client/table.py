@@ -195,7 +195,7 @@ class ClientTable(Generic[Record]):
         given = dict(records)
         checked = self._model.checked_all([*given.values()]) or map(self._model.checked_as, given, given.values())
         plains = dict(zip(map(check_key, given), checked, strict=True))
-        await self._rehearse_puts(plains)
+        await self._dry_run_puts(plains)
         await self._write("put", partial(requests.PutRecords, records=plains))
 
     async def delete(self, id: str) -> None:
@@ -205,14 +205,14 @@ class ClientTable(Generic[Record]):
     async def save(self, id: str, record: Record, *, base: Record) -> RecordChange[Record]:
         """Write what differs between ``base`` and ``record``, and return the change. See ``Table.save``."""
         old, new = saved_versions(self._model, id, base, record)
-        await self._rehearse(id, lambda rows: rows.save(id, old, new))
+        await self._dry_run(id, lambda rows: rows.save(id, old, new))
         change = await self._write("save", partial(requests.SaveRecord, id=id, base=old, record=new), id)
         return self._own_change(change)
 
     async def revert(self, change: RecordChange[Record]) -> RecordChange[Record]:
         """Undo a change from ``save`` or ``watch``, and return the change that this makes. See ``Table.revert``."""
         before, after = reverted_versions(self._model, change)
-        await self._rehearse(change.id, lambda rows: rows.revert(change.id, before, after))
+        await self._dry_run(change.id, lambda rows: rows.revert(change.id, before, after))
         request = partial(requests.RevertChange, id=change.id, before=before, after=after)
         return self._own_change(await self._write("revert", request, change.id))
 
@@ -344,14 +344,14 @@ class ClientTable(Generic[Record]):
                             raise AnswerLost(member_of(channel), f"{self._key}.{action}", advice) from None
                         raise
 
-    async def _rehearse(self, id: str, write: Callable[[Rows], object]) -> None:
+    async def _dry_run(self, id: str, write: Callable[[Rows], object]) -> None:
         """Raise ``InvalidValue`` if ``write`` would break a validator, which the member cannot run."""
         if self._is_complete:
             return
         if stored := await self._stored([id]):
             write(Rows(self._copy_of(stored), self._key, self._model))
 
-    async def _rehearse_puts(self, plains: dict[str, Value]) -> None:
+    async def _dry_run_puts(self, plains: dict[str, Value]) -> None:
         """Raise ``InvalidValue`` if the stored fields of an earlier model would hide one of these values."""
         if self._is_complete:
             return

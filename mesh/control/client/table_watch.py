@@ -76,7 +76,7 @@ class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):
 
 
 def plain_change(value: list[Any]) -> PlainChange:
-    """Convert a change to the plain values in which a member sends it."""
+    """Decode a change from the list in which a member sends it."""
     id, old, new, member, local = value
     return PlainChange(id, old[0] if old else ABSENT, new[0] if new else ABSENT, member, local)
 

@@ -182,7 +182,7 @@ class _TrialOutcome(NamedTuple):
 
 @dataclass(slots=True)
 class _ContextObserver:
-    """Watches a function's calls of its ``TaskContext``. Each call gives *points* at which a fault can be injected."""
+    """Watches a function's calls of its ``TaskContext``. Each call gives points at which a fault can be injected."""
 
     on_point: Callable[[int], object]
     points: list[str] = field(default_factory=list)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from gossamer import AccessDenied, NotConfirmed, WritesUndone
-from mesh.cli.commands.admin import Ending
+from mesh.cli.commands.admin import Revoker
 from mesh.control.log_positions import POSITIONS
 from mesh.control.node_requests import Process
 from mesh.control.trust_requests import Cut, Publish
@@ -36,18 +36,18 @@ def end(world: World, at, command: str, delay_s: float, pattern: str | None = No
         return world.run_in(at, {"trust.cut": Cut, "trust.publish": Publish}[request](**fields).answer(at.node))
 
     key, trust = world.admin, at.inside.trust
-    ending = Ending(SimpleNamespace(ask=ask), key, trust, force=False)
+    revoker = Revoker(SimpleNamespace(ask=ask), key, trust, force=False)
     if command == "revoke":
-        ending.publish(key.revoke("author", trust, 0, ending.cut))
+        revoker.publish(key.revoke("author", trust, 0, revoker.cut))
     elif command == "close":
-        ending.publish(key.sign(Closure(ending.cut())))
+        revoker.publish(key.sign(Closure(revoker.cut())))
     elif command == "private":
-        ending.publish(key.sign(Privacy("hr", *ending.cut(namespace="hr"))))
+        revoker.publish(key.sign(Privacy("hr", *revoker.cut(namespace="hr"))))
     else:
         grants = [each.id for each in trust.rights("author") if pattern in (None, each.grant.pattern)]
-        made, before_ms = ending.cut(trust.keys("author"), grants), trust.next_grant_ms("author", 0)
+        made, before_ms = revoker.cut(trust.keys("author"), grants), trust.next_grant_ms("author", 0)
         for each in grants:
-            ending.publish(key.sign(Withdrawal(each, made, before_ms)))
+            revoker.publish(key.sign(Withdrawal(each, made, before_ms)))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

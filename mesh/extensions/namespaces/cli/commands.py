@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from mesh.base.own_names import RESERVED_NAMESPACES
-from mesh.cli.commands.admin import Ending, administer, key_option
+from mesh.cli.commands.admin import Revoker, administer, key_option
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import client_of, join_options, node_options
 from mesh.cli.output.printer import Output, complain
@@ -68,9 +68,9 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
                 raise ControlError(why, "reconnect them, or add --force")
             if not force and client.ask("task-list", namespace=name, is_open=True, limit=1)["tasks"]:
                 raise ControlError(f"{name} has open tasks, which would fail", "wait for them to end, or add --force")
-            ending = Ending(client, key, trust, force)
-            signed = key.sign(Privacy(name, *ending.cut(namespace=name)))
-            ending.publish(signed)
+            revoker = Revoker(client, key, trust, force)
+            signed = key.sign(Privacy(name, *revoker.cut(namespace=name)))
+            revoker.publish(signed)
             trust.add([signed])
     _show(trust, [name], as_json)
     if not any(trust.allows(each, "namespace", name) for each in trust.invitees.keys() - trust.issuers):
