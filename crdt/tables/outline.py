@@ -93,7 +93,6 @@ class Outline(msgspec.Struct, frozen=True):
     is_complete: bool
 
     def encode(self) -> bytes:
-        """Return the wire form, which ``outlined_model`` decodes."""
         return msgspec.msgpack.encode(self)
 
 

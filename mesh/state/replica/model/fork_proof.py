@@ -66,7 +66,6 @@ class Proof(NamedTuple):
 
     @property
     def message(self) -> Evidence:
-        """The proof as it is sent and stored."""
         return Evidence(*sorted((self.one.stub(), self.other.stub())))
 
 

@@ -102,7 +102,6 @@ class LogWriter:
 
     @property
     def own(self) -> Log:
-        """The log that is written to."""
         return self._state.own
 
     @property
