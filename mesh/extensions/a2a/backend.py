@@ -54,7 +54,7 @@ Keys = Iterable[str] | Mapping[str, Any]
 
 @dataclass(slots=True)
 class Position:
-    """Where a conversation stands: the id that the agent uses for it, and the task that waits for an answer."""
+    """The state of a conversation: the agent's id for it, and the task that waits for an answer."""
 
     context: str = ""
     task_id: str = ""
@@ -155,7 +155,7 @@ class A2ABackend:
                 raise
 
     def explain(self, failed: BaseException) -> str:
-        """Say why the agent cannot be reached, or return "" if ``failed`` is an answer of the agent."""
+        """Return why the agent cannot be reached, or return "" if ``failed`` is an answer of the agent."""
         match failed.__cause__ or failed:
             case httpx.HTTPStatusError(response=response) if isinstance(failed, A2AClientError) or _is_out_of_use(
                 failed
@@ -185,7 +185,7 @@ class A2ABackend:
                 remember(self._tasks, one, position.task_id)
 
     async def ask(self, connection: str, turn: Turn, skill: str, position: Position) -> Reply:
-        """Like ``send``, in a conversation that stands at ``position``. It is updated, also if this raises."""
+        """Like ``send``, in a conversation whose state is ``position``. That is updated, also if this raises."""
         client, _, card = self._clients[connection]
         message = new_message([to_a2a(each) for each in turn.parts], role=Role.ROLE_USER)
         message.context_id = position.context
@@ -260,7 +260,7 @@ class A2ABackend:
 
 
 def card_urls(url: str) -> list[str]:
-    """Where to look for the card, in this order, if ``url`` is that of an agent or of its card."""
+    """Return the URLs at which to look for the card, in order. ``url`` is that of an agent or of its card."""
     given = urlsplit(url)
     below = given._replace(path=given.path.rstrip("/") + AGENT_CARD_WELL_KNOWN_PATH).geturl()
     if not given.path.endswith(".json"):

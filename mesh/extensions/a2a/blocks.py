@@ -1,4 +1,4 @@
-"""Tool calls and content blocks of language models, as parts.
+"""Converts the tool calls and content blocks of language models to and from A2A message parts.
 
 A2A has no part for a tool call, so frameworks use data parts, in one of two styles. In "block", the data is a
 ``tool_use`` or ``tool_result`` block, as in AgentScope. In "adk", the metadata names the kind, as in Google's ADK.

@@ -42,7 +42,7 @@ async def import_a2a(
 
 
 class Outside(Connection):
-    """An A2A agent. It has no session, so one object serves for all connections, and questions outlast them."""
+    """An imported A2A agent. A2A has no sessions, so this object and its open questions survive reconnects."""
 
     def __init__(self, url: str, backend: A2ABackend) -> None:
         super().__init__()

@@ -1,7 +1,7 @@
 """Stores the state of conversations, so that the next turn may come through any gateway.
 
 A client may use one context for several agents, and each has its own value there. The first one is stored under the id
-of the conversation, where data of format 2 has it, and the others under ``ID/AGENT``.
+of the conversation, where data format 2 has it, and the others under ``ID/AGENT``.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ log = escaping_logger("gossamer.gateway")
 
 
 class TurnsOverlap(MeshError):
-    """Two turns of one conversation were sent at the same time, and this one does not count."""
+    """Two turns of one conversation ran concurrently, and this one was rejected."""
 
 
 class Conversations:
-    """The conversations of all gateways, in their shared space. One that saves no value costs nothing."""
+    """Stores conversations in a space that all gateways share. One that saves no value costs nothing."""
 
     def __init__(self, context: Context) -> None:
         self._space = context.space(SPACE)
@@ -57,7 +57,7 @@ class Conversations:
 
     @asynccontextmanager
     async def turn(self, id: str, offer: Offer, access: NodeAccess) -> AsyncIterator[Conversation]:
-        """Yield the conversation ``id`` as the agent of this skill has left it, and store what the turn saves.
+        """Yield the conversation ``id`` as this skill's agent last saved it, and store what the turn saves.
 
         Raises ``TurnsOverlap`` if that would overwrite what another turn has saved meanwhile.
         """
@@ -100,7 +100,7 @@ class Conversations:
             lock.release()
 
     def _find(self, id: str, offer: Offer, *, is_one: bool) -> tuple[str, dict[str, Any]]:
-        """Return the key and the value of an agent with this skill, or else of one that had it and is away."""
+        """Return the key and the value of an agent with this skill, or else of one that had it and is offline."""
         keys = [KEY + id] if is_one else [each for each in self._space.live_keys() if each.startswith(KEY + id)]
         held = [(each, value) for each in keys if isinstance(value := self._space.get(each), dict)]
         own = [each for each in held if each[1].get("agent") in offer.agents]

@@ -1,4 +1,4 @@
-"""One turn with an A2A agent outside of the mesh: sends a message, and follows its task until that ends or asks."""
+"""Runs one turn with an external A2A agent: sends a message, and follows its task until it ends or needs input."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from mesh.base.loggers import escaping_logger
 from mesh.extensions.a2a.replies import ReplyBuilder
 from mesh.transport.backoff import Backoff
 
-POLL_S = 0.05  # between questions about a task that is not streamed
+POLL_S = 0.05  # interval for polling a task that is not streamed
 POLL_MAX_S = 2.0  # the pause doubles up to this
 LINGER_S = 1.0  # for more events after a task has ended or asked: some agents keep the stream open
-OUTAGE_S = 20.0  # how long questions about a task are repeated while they fail; less than a call's default timeout
+OUTAGE_S = 20.0  # how long failed polls of a task are retried; less than a call's default timeout
 PASSING = (408, 429, 500, 502, 503, 504)  # statuses after which the same request may succeed
 DATA_CHARS_MAX = 1000  # length of the data of an error, in its text
 
@@ -86,7 +86,7 @@ async def _get(client: Client, request: Any) -> Any:
 
 
 def _is_passing(failed: A2AError) -> bool:
-    """A read that times out is final: the user has chosen how long an agent may be silent."""
+    """Whether to retry. A read timeout is final: the user has chosen how long an agent may be silent."""
     if isinstance(cause := failed.__cause__, httpx.HTTPStatusError):
         return cause.response.status_code in PASSING
     return isinstance(cause, httpx.RequestError) and not isinstance(cause, httpx.ReadTimeout)

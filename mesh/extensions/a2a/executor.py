@@ -137,7 +137,7 @@ class _Turns:
             raise Fatal(get_message_text(queue.current.status.message) or TaskState.Name(state))
 
     async def _execute(self, message: Any, envelope: Envelope) -> None:
-        """Run one turn. It has a task of asyncio, so that it still runs while the executor's ``cancel`` is called."""
+        """Run one turn in its own asyncio task, so that it continues while the executor's ``cancel`` is called."""
         request = SendMessageRequest.FromString(envelope.request)
         request.message.CopyFrom(message)
         context = self._context(request, envelope)
@@ -220,7 +220,7 @@ class _Queue(EventQueue):
 
 
 def _result(queue: _Queue) -> Any:
-    """The result for a caller without A2A: the message, the artifacts or the last words, as text, data or parts."""
+    """The result for a caller without A2A: the message, the artifacts or the last status, as text, data or parts."""
     task = queue.current
     if queue.answer is None and task.artifacts:
         pieces = [[*map(from_a2a, each.parts)] for each in task.artifacts]  # the parts of one are its chunks

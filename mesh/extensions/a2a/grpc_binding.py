@@ -129,7 +129,7 @@ class _Handler(GrpcHandler):
 
 
 class _LegacyHandler(CompatGrpcHandler):
-    """The SDK's service of A2A 0.3, with the repairs of ``sdk_repairs``."""
+    """The SDK's service of A2A 0.3, with the workarounds of ``sdk_repairs``."""
 
     async def SendMessage(self, request: Any, context: Any) -> Any:
         await self._check(request, context)

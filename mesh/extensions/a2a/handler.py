@@ -52,7 +52,7 @@ class Handler(RequestHandler):
         self._tasks = tasks
         self._targets = targets
         self._outbound = outbound
-        self._conversations: dict[str | None, Conversations] = {}  # those of a private namespace are apart
+        self._conversations: dict[str | None, Conversations] = {}  # separate for each private namespace
         self.stopping = Stopping()
 
     @property
@@ -313,7 +313,7 @@ def _context_id(params: Any, context: Any) -> str:
 
 
 def _has_executor_begun(view: View) -> bool:
-    """An executor may answer with a message, and then there never was a task. So wait for its first event."""
+    """Whether an executor has sent an event. Its first may be a message, and then the client must see no task."""
     return view.has_executor_event or view.is_asking
 
 

@@ -1,4 +1,4 @@
-"""``ListTasks``: pages of tasks, the most recently changed one first."""
+"""Implements the A2A method ``ListTasks``: pages of tasks, the most recently changed one first."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What a task has emitted, without what a new run of its function emits a second time.
+"""Collects the output of a task for A2A clients, and removes the duplicates that retries and replays emit.
 
-The output of a step names its try, and is dropped if that try fails or is interrupted.
+The output of a step is tagged with the try that emitted it, and is dropped if that try fails or is interrupted.
 
 After a move or a failed attempt, the function runs again from its first line. It emits again what it emitted outside
 of steps, except before its checkpoint. Such output is dropped only if nothing was recorded after it, or if all of it
@@ -17,7 +17,7 @@ from mesh.messaging.content.part import Part
 
 
 class Output:
-    """``texts`` are the parts of the one artifact with text. Any other value has an artifact of its own."""
+    """A task's output as A2A artifacts. All ``texts`` form one artifact, and each other value has its own."""
 
     def __init__(self) -> None:
         self._texts: list[tuple[Part, StepTry | None]] = []  # each with the try that has emitted it
@@ -52,13 +52,13 @@ class Output:
         return ids
 
     def restart(self) -> None:
-        """The function runs again."""
+        """Record that the task's function restarts from its first line."""
         self._expected = _joined(self.texts[: self._settled])
         self._is_stale = True
         self._earlier = deque(self._values)
 
     def settle(self) -> None:
-        """The function has recorded something, so its replay is over."""
+        """End the replay, since the function has recorded something new."""
         self._expected = ""
         self._earlier.clear()
         if not self._is_stale:

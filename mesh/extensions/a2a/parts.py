@@ -27,7 +27,6 @@ EXACT = "gossamer.exact"  # data and metadata as MessagePack
 
 
 def to_a2a(part: Part) -> Any:
-    """Convert a part to its A2A form."""
     made = A2APart(filename=part.filename, media_type=part.media_type)
     metadata = dict(part.metadata)
     if metadata.pop(NOTHING, False) and part.text == "":
@@ -49,7 +48,6 @@ def to_a2a(part: Part) -> Any:
 
 
 def from_a2a(part: Any) -> Part:
-    """Convert an A2A part to a ``Part``."""
     kind = part.WhichOneof("content")
     data, metadata = _read(part)
     fields: dict[str, Any] = {"filename": part.filename, "media_type": part.media_type, "metadata": metadata}
@@ -109,7 +107,7 @@ def _exact_copy(part: Any) -> tuple[Any, Any]:
 
 
 def _restored(seen: Any, exact: Any) -> Any:
-    """``seen``, which came as JSON, with each value of ``exact`` whose JSON it has in the same place."""
+    """Return the JSON value ``seen``, with the original types from ``exact`` wherever the JSON is unchanged."""
     if isinstance(seen, dict) and isinstance(exact, dict):
         names = {key: key if isinstance(key, str) else next(iter(to_json({key: None}))) for key in exact}
         shown = {name: key for key, name in names.items()}  # of the keys 1 and "1", JSON has only the last
@@ -128,7 +126,6 @@ def _restored(seen: Any, exact: Any) -> Any:
 
 
 def to_value(value: Any) -> Any:
-    """Convert ``value`` to a JSON value of protobuf."""
     return ParseDict(_for_floats(to_json(value)), Value())
 
 

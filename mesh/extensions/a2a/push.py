@@ -1,4 +1,4 @@
-"""Sends push notifications. One gateway does it for each task, and another one continues when it crashes.
+"""Sends A2A push notifications (webhooks). One gateway serves each task, and another takes over if it crashes.
 
 A target that does not answer is retried for ten minutes, which is enough for a web server to restart. After that, each
 event is sent to it only once, until it answers. Other targets of the task do not wait for it.

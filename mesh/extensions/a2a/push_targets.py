@@ -1,4 +1,4 @@
-"""Push targets: the URLs at which clients receive the events of a task. All gateways share them."""
+"""Stores push targets: the webhook URLs at which A2A clients receive task events. All gateways share them."""
 
 from __future__ import annotations
 
@@ -56,11 +56,10 @@ class PushTargets:
         return made
 
     def is_legacy(self, task_id: str, id: str) -> bool:
-        """See ``Target``."""
+        """Whether a client of A2A 0.3 registered the target."""
         return bool((self._space.get(KEY + task_id) or {}).get(id, {}).get("is_legacy"))
 
     def names(self, task_id: str) -> list[str]:
-        """The ids of a task's targets."""
         return [*(self._space.get(KEY + task_id) or {})]
 
     def of(self, task_id: str) -> dict[str, tuple[Any, int]]:
@@ -105,5 +104,4 @@ class PushTargets:
             del held[id]
 
     def tasks(self) -> list[str]:
-        """Return the ids of the tasks that have targets."""
         return [each.removeprefix(KEY) for each in self._space.live_keys() if each.startswith(KEY)]

@@ -1,4 +1,4 @@
-"""The question of a task that an A2A client sees, and that its next message answers."""
+"""Tracks which question of a task an A2A client has seen, since the client's next message answers that one."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ def is_open(task: TaskHandle, view: View) -> bool:
 
 
 async def note_shown(task: TaskHandle, view: View) -> None:
-    """Call this before ``view`` is sent to the caller. If it fails, the caller has to read the task again."""
+    """Record the question of ``view`` as shown, before it is sent. If this fails, the caller must reread the task."""
     if is_open(task, view) and not view.has_executor_event:
         await note_question(task, view.question)

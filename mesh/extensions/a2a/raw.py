@@ -50,12 +50,12 @@ def read_envelope(raw: Any) -> Envelope:
 
 
 def packed(event: Any) -> dict[str, Any]:
-    """``event`` as a value of the mesh."""
+    """Encode an A2A event as a value that the mesh can carry."""
     return {RAW: event.DESCRIPTOR.name, "bytes": event.SerializeToString()}
 
 
 def fragments(event: Any) -> list[dict[str, Any]]:
-    """``event`` as values that a task can emit: one, unless it is large."""
+    """Encode ``event`` as values that a task can emit: one, or several fragments if it is large."""
     whole = packed(event)
     raw = whole["bytes"]
     if len(raw) <= FRAGMENT_BYTES:

@@ -87,7 +87,7 @@ class ReplyBuilder:
         """Add what only the stored ``task`` has: artifacts of earlier turns, and its history."""
         if task.status.state != TaskState.TASK_STATE_COMPLETED:
             return
-        self._on_part = None  # it has had the earlier turns
+        self._on_part = None  # it has already received the earlier turns
         if self.is_bare or self.is_left_open:
             self.take(task)
             return
@@ -130,7 +130,6 @@ class ReplyBuilder:
 
     @property
     def _has_message(self) -> bool:
-        """Whether the last event is a message."""
         return type(self._raw).__name__ == "Message"
 
     @property

@@ -1,4 +1,4 @@
-"""The caller of a request, its version of the protocol, and the agent and skill that it is for."""
+"""Extracts the caller, the protocol version, and the addressed agent and skill from an A2A request."""
 
 from __future__ import annotations
 
@@ -176,7 +176,7 @@ async def wanted(info: RequestInfo, params: Any) -> Offer:
 
 
 def _check_agents(info: RequestInfo, skill: str, *, has_others: bool) -> None:
-    """Raise an error if a skill is missing because its agent is away, or refuses the caller."""
+    """Raise an error if a skill is missing because its agent is offline, or refuses the caller."""
     access = info.access
     access.require_member()
     agents = access.agents(skill)

@@ -1,7 +1,7 @@
-"""Repairs for places in which ``a2a-sdk`` changes a request in silence, or departs from A2A 0.3.
+"""Workarounds for cases in which ``a2a-sdk`` silently changes a request, or deviates from A2A 0.3.
 
-It skips characters that are not base64, states that it does not know, and query parameters in snake case. And it sets
-``final`` only when a task has ended, although a stream also ends at a question.
+The SDK skips characters that are not base64, states that it does not know, and query parameters in snake case. And it
+sets ``final`` only when a task has ended, although a stream also ends at a question.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The task that stands for the stream of a capability. It lasts as long as its connection, and is on no disk.
+"""Presents a streaming call to A2A clients as a task, which is only in memory and ends with its connection.
 
-The node of that connection holds it, and its id names this node. So any gateway can get, follow and cancel it.
+The node with the connection holds the task, and is named in its id. So any gateway can get, follow or cancel it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ PREFIX = "stream-"
 REQUEST = "mesh/a2a-stream"
 FOLLOW = "mesh/a2a-stream/follow"
 NODE_CHARS = 16  # how much of the node's id a task id contains
-ASK_S = 10.0  # for an answer of that node
+ASK_S = 10.0  # timeout of a request to that node
 ENDED_MAX = 100  # ended streams that a node remembers; the oldest is forgotten
 OUTPUT_BYTES_MAX = 128 << 10  # longer output is only streamed, and the task has a remark in its metadata
 BACKLOG_BYTES_MAX = 16 << 20  # size of events that one subscriber has not read; beyond it, the subscriber gets an error
@@ -41,7 +41,7 @@ PIECE_BYTES = 128 << 10  # an event travels in pieces, since it may be larger th
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """A request for a stream's task, which is canceled first with ``cancel``."""
+    """Asks the node that runs a stream for its task. With ``cancel``, the task is canceled first."""
 
     id: str
     scope: Scope
@@ -49,7 +49,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The task as protobuf, and whether it had ended before the request."""
+    """The response to a lookup: the task as protobuf, and whether it had already ended."""
 
     task: bytes
     was_over: bool
@@ -109,7 +109,7 @@ class _Stream:
         return update
 
     def end(self, state: Any, text: str = "") -> None:
-        """The first end counts."""
+        """End the stream. Only the first call has an effect."""
         if not self.is_over:
             ids = {"task_id": self.task.id, "context_id": self.task.context_id}
             self.task.status.CopyFrom(status(state, new_text_message(text[:10_000], **ids) if text else None))
@@ -268,7 +268,7 @@ class StreamsExtension(Extension):
 
 
 def _shape(item: Schema) -> str:
-    """What the items of a stream are together. Dates and the like are texts in JSON, but no chunks of one text."""
+    """Return how a stream's items combine (``Reply.shape``). Dates and the like are strings, but not text chunks."""
     options = options_of(item, item)
     if all(each.get("type") == "string" and each.keys().isdisjoint(("format", "contentEncoding")) for each in options):
         return "text"

@@ -1,4 +1,4 @@
-"""The A2A side of a task's origin: its conversation, its first message, and the notes that gateways leave with it."""
+"""Writes and reads the A2A metadata of a task: its conversation id, its first message, and the gateways' notes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Converts the events of a task to the A2A view of it. Gateways with equal options produce the same one."""
+"""Converts the events of a durable task to an A2A task and its updates, equally on gateways with equal options."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class View:
     ) -> None:
         self._fragments = Fragments()
         self._result = result
-        self.question = ""  # the name of the last one that was shown
+        self.question = ""  # the name of the last question shown
         self.takes_answer = False  # to that one; an executor reports earlier that it asks, and may then continue alone
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
@@ -86,7 +86,7 @@ class View:
         self._has_own_time = False  # an executor has given the time of the status
         self.message: Any = None  # what an executor answered instead of a task
         self._output = Output()
-        self._last: Any = None  # event
+        self._last: Any = None  # the last event
         self._finished: list[Any] = []  # the artifacts of an executor's finished turns
         self._is_turn_stale = False  # its current turn was interrupted
         self._held_end: Any = None  # an executor's final event, until the task may end
@@ -345,7 +345,6 @@ def add_message(task: Any, message: Any) -> None:
 
 
 def status(state: Any, message: Any = None) -> Any:
-    """Return a status with the current time."""
     now = Timestamp()
     now.GetCurrentTime()
     return TaskStatus(state=state, message=message, timestamp=now)

@@ -1,4 +1,4 @@
-"""Tasks of the mesh for A2A clients: sent, followed, answered and canceled through any gateway."""
+"""Submits, follows, answers and cancels durable tasks for A2A clients, through any gateway."""
 
 from __future__ import annotations
 
@@ -91,7 +91,6 @@ class Tasks:
             return await info.access.task(id)
 
     async def now(self, task: TaskHandle, *, control: bool = False) -> View:
-        """Return the current state of the task."""
         async with aclosing(self.events(task, control=control)) as events:
             async for view, _ in events:
                 return view

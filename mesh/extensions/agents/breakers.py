@@ -1,8 +1,9 @@
 """Circuit breakers (Nygard 2007, "Release It!") for the providers of calls and tasks.
 
 A broken provider fails fast, so it always has a free slot, and no score keeps waiting work away from it. After three
-failures in a row it therefore gets only single trials, with growing pauses between them. One success ends that.
-So does a pause without a further failure, if no other provider has succeeded either: the work itself may have been bad.
+failures in a row its breaker opens: it gets only single trials, with growing pauses between them. One success closes
+the breaker. So does a pause without a further failure, if no other provider has succeeded either: the work itself may
+have been bad.
 
 A pause is measured in the successes of other providers, so that it fits work of any duration. It also has a limit in
 seconds, since the others may be busy for long. If all providers fail, the cause is elsewhere, and none is paused.
@@ -16,7 +17,7 @@ from typing import Any, Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
 
-FAILURES_MIN = 3  # in a row, before a provider is paused
+FAILURES_MIN = 3  # consecutive failures before a provider is paused
 DOUBLINGS_MAX = 5  # so a broken provider gets one piece of work in 33, if the others are fast enough
 TRACKED_MAX = 256  # kinds of work, and providers of each; the oldest is dropped first
 

@@ -1,4 +1,4 @@
-"""What a function of an agent can learn about the call that it answers."""
+"""``Call``: the context that an agent's function receives about the current call, such as its deadline and caller."""
 
 from __future__ import annotations
 

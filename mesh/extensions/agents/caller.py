@@ -1,4 +1,4 @@
-"""Calls by capability: chooses a provider, sends the request, and tries the next provider if that is safe."""
+"""The calling side of ``node.call``: picks a provider, sends the request, and fails over if that is safe."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from mesh.transport.backoff import pause_after
 from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need
 
-ASKED_MAX = 8  # providers that one call asks, refusals included
+ASKED_MAX = 8  # providers that one call tries, refusals included
 SUBSET_ABOVE = 64  # with more providers than this, a node prefers its own subset
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
@@ -86,7 +86,7 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Assignment(Protocol):
-    """Lets a job share out its calls among the providers. It tries again after ``ProvidersBusy``."""
+    """Lets a ``call_each`` job distribute its calls among the providers. The job retries after ``ProvidersBusy``."""
 
     def allows(self, offer: Offer) -> bool:
         """Whether this provider may be asked now. If not, it counts as full."""
@@ -100,16 +100,16 @@ class _Attempts:
     """The attempts of one call so far."""
 
     asked: set[Key] = field(default_factory=set)
-    full: set[Key] = field(default_factory=set)  # those of them that refused
+    full: set[Key] = field(default_factory=set)  # providers that refused the call
     refusals: list[str] = field(default_factory=list)
     failed: MeshError | None = None
     repeated: int = 0
     is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
     assignment: Assignment | None = None
     step_try: CurrentTry | None = None  # the try that makes the call
-    waits_until: float = -inf  # while providers are full
+    waits_until: float = -inf  # deadline for waiting while all providers are full
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
-    rounds: int = 0  # in which they were
+    rounds: int = 0  # rounds in which all providers were full
 
     def refused(self, key: Key, reason: str) -> None:
         self.full.add(key)
@@ -210,7 +210,7 @@ class Caller:
                 self._transfers.close(transfer)
 
     def _begin(self, timeout: float | None) -> _Attempts:
-        """A call in a step waits for a slot. Others fail at once, since programs shed load on that."""
+        """Start a call. In a step it waits for a slot; elsewhere it fails at once, so that programs can shed load."""
         step_try = CURRENT_TRY.get()
         if step_try is None:
             return _Attempts()
@@ -221,7 +221,7 @@ class Caller:
         )
 
     async def _wait_for_slot(self, selector: Selector, tries: _Attempts) -> Offer:
-        """After a round without a taker, return the next provider to ask. Raises an error if the call may not wait."""
+        """After all have refused, return the next provider to try. Raises an error if the call may not wait."""
         while tries.full and (left_s := self._wait_left_s(tries)) > 0:
             tries.rounds += 1
             pause_s = self.pause_after(tries.rounds)
@@ -241,12 +241,12 @@ class Caller:
         raise self._refusal(selector, tries)
 
     def _wait_left_s(self, tries: _Attempts) -> float:
-        """A slot that comes too late for an answer would turn ``ProvidersBusy`` into a timeout, and waste the work."""
+        """Return the time left to wait. A later slot would waste work, and turn ``ProvidersBusy`` into a timeout."""
         usual_s = self.scheduler.best_latency_s(tries.full)
         return tries.waits_until - min(usual_s, tries.reserve_max_s) - LAST_ROUND_S - self._clock()
 
     async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
-        """A node that has just started may not have met the others, or not have their agents yet."""
+        """Wait for the agent directory, which a node that has just started may not have received yet."""
 
         def is_offered() -> bool:
             return bool(self._directory.offers(selector.namespace, selector.capability, selector.agent))
@@ -365,9 +365,10 @@ class Caller:
         return (peer := self._context.peers.get(node)) is not None and peer.status == "stopping"
 
     def _subset(self, selector: Selector) -> list[Offer]:
-        """Of very many equal providers, the first few in this node's own order that it is not calling now; else none.
+        """Of very many equal providers, return the first few that this node is not calling now; otherwise none.
 
-        So a call does not look at all, and its link is mostly open already. Concurrent calls reach further.
+        Each node has its own order. So a call need not score all providers, and usually finds its link open. Concurrent
+        calls use further ones.
         """
         offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
         if len(offers) <= SUBSET_ABOVE or selector.tags or selector.conversation is not None:
@@ -423,7 +424,7 @@ class Caller:
     def _body(
         self, selector: Selector, arguments: Any, transfer: Transfer, *, is_in_job: bool = False
     ) -> list[Any] | Encoded:
-        """Large arguments go into ``transfer``."""
+        """Build the request body. Large arguments go into ``transfer``."""
         replace = msgspec.structs.replace
         ask = Ask(
             plain(arguments),
@@ -499,7 +500,7 @@ class Caller:
             self._breakers.succeeded(_work(offer), key_of(offer))
 
     def pause_after(self, failures: int) -> float:
-        """How long a call waits that has found all providers full that many times."""
+        """Return the backoff of a call that has found all providers full that many times."""
         return pause_after(failures, WAIT_S, WAIT_MAX_S, self._context.rng("backoff"))
 
     def _now(self) -> int:
@@ -615,7 +616,7 @@ class Answers:
 
 
 def is_unavailable(error: Exception) -> bool:
-    """Whether the function did not run, for a reason that may pass, as when its node restarts."""
+    """Whether the function did not run, for a transient reason, as when its node restarts."""
     return isinstance(error, SAFE) and not (isinstance(error, NoHandler) and error.instead)
 
 
@@ -638,5 +639,4 @@ def _work(offer: Offer) -> tuple[str, str]:
 
 
 def key_of(offer: Offer) -> Key:
-    """Return the key of a provider: its node, and the agent on it."""
     return offer[0], f"{offer[1].namespace}/{offer[1].name}"

@@ -1,4 +1,4 @@
-"""Calls of agents by a client. Its member chooses the provider."""
+"""Implements agent calls for ``Client``. The member that the client is connected to chooses the provider."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def agents_of(connection: Connection) -> builtins.list[AgentRecord]:
 
 
 class RemoteAgents:
-    """As ``AgentsExtension``."""
+    """The client's counterpart of ``AgentsExtension``."""
 
     def __init__(self, connection: Callable[[], Connection]) -> None:
         self._connection = connection
@@ -57,7 +57,7 @@ class RemoteAgents:
 
 
 class RemoteAnswers(Answers):
-    """``Answers`` through a member."""
+    """The items of a streamed call, relayed by a member. It is the client's counterpart of ``Answers``."""
 
     def __init__(self, items: AsyncGenerator[Any, None]) -> None:
         self._items = None

@@ -1,4 +1,4 @@
-"""The control requests about agents."""
+"""The requests with which commands and clients list, call and drain agents through a node."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ class Wanted(ControlRequest, frozen=True):
 
 
 class Call(Wanted, frozen=True, tag="call"):
-    """The answer of an agent that offers ``capability``. A client repeats it only within ``retries``."""
+    """Call an agent that offers ``capability``. A client retries it at most ``retries`` times."""
 
     timeout: float | None = 30.0
     retries: int | None = None
@@ -146,7 +146,7 @@ class Call(Wanted, frozen=True, tag="call"):
 
 
 class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
-    """The items that an agent yields. In the form "turn" each is in a list, and None with the outcome follows."""
+    """Call a streaming capability. In the form "turn" each item is in a list, and None with the outcome follows."""
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         conversation = self.turn.conversation() if self.turn else None

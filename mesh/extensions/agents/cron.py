@@ -1,4 +1,4 @@
-"""Cron expressions: minute, hour, day of the month, month, day of the week, in a time zone.
+"""Parses and evaluates cron expressions for scheduled tasks: minute, hour, day, month and weekday, in a time zone.
 
 Source: crontab(5) and cron(8) of Vixie cron and cronie.
 """

@@ -1,4 +1,4 @@
-"""Digests of values, which are equal in all processes and versions of Python.
+"""Computes stable hashes of values, which are equal in all processes and versions of Python.
 
 They are stored with tasks. If the digest of a value changed, the next deploy would hold the tasks that have it.
 """
@@ -36,7 +36,7 @@ def digest(value: Any, without: Callable[[Any], bool] | None = None) -> bytes:
 
 
 class _Encoder:
-    """Gives each value a form that is not the beginning of another, so that forms can be joined."""
+    """A prefix-free encoding of values, so that concatenated encodings are unambiguous."""
 
     def __init__(self, without: Callable[[Any], bool] | None) -> None:
         self._without = without

@@ -1,12 +1,12 @@
-"""The directory of agents: one record per node, in a space that all members hold.
+"""Service discovery for agents: the directory has one record per node, in a space that all members replicate.
 
 A record changes only when a node's agents do, which is rare. Liveness comes from the membership protocol and is not
 stored, and load is reported in answers. So idle agents cost nothing. A record is valid only if the node that it
 describes wrote it. Each private namespace has such a space of its own.
 
 A space keeps metadata for every node that ever wrote to it, which each new member fetches. So once most writers have
-left, one member drops the space, and each node writes its record to a new, empty *generation* of it. That costs one
-write per live node, and happens only after at least as many nodes have left.
+left, one member drops the space, and each node writes its record to a new, empty generation of it. That costs one write
+per live node, and happens only after at least as many nodes have left.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import Upkeep
 
 GONE_LOGS_MIN = 32  # fewer logs of departed nodes are not worth a new generation (a guess: they take 30 kB)
-ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most partitions and restarts are shorter)
+ABSENT_S = 60.0  # a node that is down for longer counts as departed (a guess: most partitions and restarts are shorter)
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
 PRUNE_EVERY_S = 60.0
@@ -72,7 +72,7 @@ class Section:
             self._read(key)
 
     def listed(self, node: NodeId, entries: list[AgentEntry]) -> list[AgentEntry]:
-        """Those agents of ``node`` that belong here. So an outsider cannot attract the calls of a private namespace."""
+        """Return the agents of ``node`` that belong in this space, so outsiders cannot attract private calls."""
         context = self.context
         if not context.rights.may_write(node):
             return []
@@ -165,7 +165,7 @@ class Section:
 
 
 class Directory:
-    """What one node knows of all agents."""
+    """One node's view of the agents of all nodes."""
 
     def __init__(self, context: Context) -> None:
         self._context, self._me = context, context.id
@@ -184,7 +184,6 @@ class Directory:
         self._unwatch = context.rights.on_change.add(self._on_rights)
 
     def close(self) -> None:
-        """Stop following changes."""
         self.is_closed = True
         self._unwatch()
         for each in self._sections.values():
@@ -252,7 +251,7 @@ class Directory:
     def _should_renew(self) -> bool:
         """Whether most logs of ``SPACE`` belong to departed nodes, and this is the first live node with a record.
 
-        A node that is alone may be cut off, so it counts only those that have left.
+        A node that is alone may be partitioned, so it counts only those that have left.
         """
         context, section = self._context, self._sections[self._context, SPACE]
         now, peers, logs = self._clock(), context.peers, section.space.clock
@@ -276,11 +275,9 @@ class Directory:
         return section.context.rights.may_write(self._me) and not any(map(section.context.rights.may_write, before))
 
     def member(self, node: NodeId) -> Peer | None:
-        """``node`` as the membership sees it."""
         return self._context.peers.get(node)
 
     def on_node(self, node: NodeId) -> list[AgentEntry]:
-        """The agents of one node."""
         return self._entries.get(node, [])
 
     def offers(self, namespace: str, function: str, agent: str | None = None) -> list[Offer]:

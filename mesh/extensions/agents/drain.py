@@ -1,4 +1,4 @@
-"""What the mesh loses while a member is drained."""
+"""Finds the functions that would have no provider if a member were drained, so that the operator can be warned."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from mesh.extensions.agents.records import AgentRecord
 
 
 def danger_of_drain(agents: Iterable[AgentRecord], member: str) -> Danger:
-    """``member`` is a name or an id."""
+    """Describe what draining ``member``, a name or an id, would make unavailable."""
     own: set[str] = set()
     others: set[str] = set()
     for agent in agents:

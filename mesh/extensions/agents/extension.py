@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from mesh.extensions.agents.records import AgentRecord
     from mesh.transport.base import Timer
 
-LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
+LOOK_AFTER_S = 10.0  # delay after a membership change, by which this node has the directory (a guess)
 
 
 class AgentsExtension(Extension):
-    """``Node`` describes the methods. The extension for tasks sets ``task_runner``, that for folders ``pushes``."""
+    """Implements the agent methods of ``Node``. Other extensions set ``task_runner`` (tasks), ``pushes`` (folders)."""
 
     control = ("mesh.extensions.agents.control",)
     task_runner: TaskRunner | None = None
@@ -57,7 +57,7 @@ class AgentsExtension(Extension):
             self._looking = self.context.call_later(LOOK_AFTER_S, UpkeepCall(self._look))
 
     def _look(self) -> None:
-        """A run that was killed has left its agents in the directory. After a restore, only other members know that."""
+        """Unlist the agents that a crash has left in the directory. After a restore, only others have that record."""
         self._looking, me, spaces = None, str(self.context.id), directory_spaces(self.context)
         if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
             self.host.publish()
@@ -127,7 +127,7 @@ class AgentsExtension(Extension):
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
         stream: bool = False, key: str = "", returns: Any = None, **selected: Any,
     ) -> Any:  # fmt: skip
-        """``selected``: the fields of a ``Selector``."""
+        """Implement ``Node.call``. ``selected`` has the fields of a ``Selector``."""
         caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
         if stream:
             return caller.stream(selector, arguments, returns, timeout)

@@ -132,7 +132,6 @@ class Host:
         return VALUE_BYTES_MAX - RESERVE_BYTES - len(msgspec.msgpack.encode(others))
 
     def publish(self) -> None:
-        """Publish this node's agents in the directory."""
         entries = [runner.entry() for runner in self.runners.values()]
         self.directory.publish([replace(entry, folder_version=self.folder_version) for entry in entries])
         for each in self.runners.values():

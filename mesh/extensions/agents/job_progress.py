@@ -1,7 +1,8 @@
-"""When each provider last finished a call of any ``call_each``.
+"""Tracks when each provider last finished a call for any job. A job is one invocation of ``call_each``.
 
-A job refills its slots at once, so a second job may get none until the first has ended. It must tell that queue from a
-provider that is stuck. Plain calls do not count: unlike a job, they may keep a provider full for ever.
+A job refills its slots at once, so a second job may get none until the first has ended. The second job must distinguish
+this queueing from a provider that is stuck. Plain calls do not count: unlike a job, they may keep a provider full for
+ever.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ class _Progress:
 
 
 class JobProgress:
-    """Shared by the jobs of one node."""
+    """The time of each provider's last progress, shared by the jobs of one node."""
 
     def __init__(self) -> None:
         self._providers: dict[Hashable, _Progress] = {}
 
     def on_finished(self, provider: Hashable, now: float) -> None:
-        """A call of one of this node's jobs has ended there."""
+        """Record that ``provider`` has finished a call for one of this node's jobs."""
         self._touch(provider).at = now
 
     def on_refused(self, provider: Hashable, job_calls: int, now: float) -> None:
-        """``provider`` is full, and has finished ``job_calls`` calls for the jobs of all nodes."""
+        """Record that ``provider`` is full, and has finished ``job_calls`` calls for the jobs of all nodes."""
         progress = self._touch(provider)
         if progress.job_calls is not None and job_calls > progress.job_calls:
             progress.at = now

@@ -1,4 +1,4 @@
-"""Which versions of a folder's code may compute the results of one ``call_each``.
+"""Keeps a ``call_each`` job from sending items to runners (``gossamer run --folder``) whose code is outdated.
 
 A runner that has missed a push starts with its old code, and cannot know that until it meets a member that has the
 push. So the job decides: it looks up the latest push, and only then gives items to runners.
@@ -19,7 +19,7 @@ log = escaping_logger("gossamer.agents")
 
 
 class Pushes(Protocol):
-    """What the extension for folders knows. A version is a label such as "code@ab12cd34"."""
+    """The interface to the folders extension. A version is a label such as "code@ab12cd34"."""
 
     async def latest_versions(self, versions: set[str]) -> dict[str, str]:
         """Map each version to the latest one of its folder, or to itself if that folder does not exist."""
@@ -29,7 +29,7 @@ class Pushes(Protocol):
 
 
 class JobVersions:
-    """``accepted`` has each version that was the latest at some time during the job.
+    """The code versions that one job may use. ``accepted`` has each that was the latest at some time during the job.
 
     If all runners have failed to load the latest push, it has their versions too: a bad push must not stop all work.
     """
@@ -54,7 +54,7 @@ class JobVersions:
         return any(version not in self._latest for version in self._excluded().values())
 
     def on_providers(self, group: asyncio.TaskGroup) -> None:
-        """The providers may have changed. A job that meets no runner starts no task, and sends no request."""
+        """Handle a change of providers. A job without folder runners starts no task, and sends no request."""
         self._changed.set()
         if self._following is None and self._excluded():
             self._following = group.create_task(self._follow())
@@ -64,7 +64,7 @@ class JobVersions:
             self._following.cancel()
 
     async def _follow(self) -> None:
-        """Judge the runners as they come and go, until this is cancelled."""
+        """Check the versions of runners as they join and leave, until cancelled."""
         judged: dict[NodeId, str] = {}
         while True:
             self._changed.clear()

@@ -27,7 +27,7 @@ from mesh.transport.identity import NodeId
 
 VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
 CHUNK_BYTES = 128 << 10
-AGAIN_S = 0.1  # before a result is offered again to a caller that receives too many at once; a guess
+AGAIN_S = 0.1  # delay before a result is offered again to a caller that receives too many at once; a guess
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
@@ -97,7 +97,7 @@ class Transfers:
 
 
 async def fetch_arguments(node: CoreNode, caller: NodeId, transfer: int) -> Any:
-    """Raises what ``node.stream`` raises."""
+    """Fetch large arguments from the caller. Raises what ``node.stream`` raises."""
     chunks: AsyncGenerator[bytes, None] = node.stream(caller, ARGUMENTS, transfer)
     async with aclosing(chunks):
         return await _joined(chunks)

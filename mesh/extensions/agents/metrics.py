@@ -43,7 +43,7 @@ class CallMetrics:
         self.errors = self.refusals = 0
 
     def record(self, took_s: float, has_failed: bool) -> None:
-        """A call that was accepted has ended."""
+        """Record the end of an accepted call."""
         self.response_time.observe(took_s)
         self.errors += has_failed
 
@@ -60,7 +60,7 @@ class AgentLoad(Protocol):
 
 
 class AgentMetrics:
-    """``runners`` returns the agents that run on this node."""
+    """Declares the agent metrics of one node. ``runners`` returns the agents that run on this node."""
 
     def __init__(self, metrics: Metrics, runners: Callable[[], Iterable[AgentLoad]]) -> None:
         def by_agent(read: Callable[[AgentLoad], float]) -> Callable[[], dict[Labels, float]]:

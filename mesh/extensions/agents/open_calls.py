@@ -1,4 +1,4 @@
-"""Lets a node stop without failing the calls of other members."""
+"""Tracks incoming calls, so that a graceful shutdown can finish them after redirecting their callers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class OpenCalls:
         return self._is_closed and sender != self._context.id
 
     def add(self, sender: NodeId) -> None:
-        """The current task runs a call, and sends its answer."""
+        """Register the current asyncio task, which runs a call and sends its response."""
         if sender != self._context.id and (task := asyncio.current_task()) is not None:
             if sender not in self._callers:
                 self._callers = {each: None for each in (*self._callers, sender) if each in self._context.peers}
@@ -48,7 +48,7 @@ class OpenCalls:
             await asyncio.wait(others, timeout=max(0.0, until - self._context.clock()))
 
     async def _notify(self, caller: NodeId) -> None:
-        """The answer follows the calls that the member has sent, so none of them is under way when the link closes."""
+        """Announce the stop. The response follows the member's calls, so none is in flight when the link closes."""
         if self._context.is_present(caller):
             with suppress(MeshError):
                 await self._context.request(caller, STOPPING, timeout=NOTICE_S)

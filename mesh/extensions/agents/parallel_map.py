@@ -27,7 +27,7 @@ from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
 from mesh.transport.identity import NodeId
 
-CALLS_MAX = 4096  # in flight for one job, whatever its concurrency
+CALLS_MAX = 4096  # calls in flight for one job, whatever its concurrency
 STOPS_MAX = 16  # orderly stops that may interrupt an idempotent call; further ones use up its retries
 RESTART_S = 30.0  # the longest wait for providers that have all stopped; a guess at the time of a restart
 NAMED_MAX = 5  # nodes that a warning names for each version
@@ -239,7 +239,7 @@ class ParallelMap:
     # -- failures ----------------------------------------------------------------------------------------------------
 
     def _describe(self, batch: _Batch) -> str:
-        """Items are named by their index, since they may be large or secret."""
+        """Describe a batch for an error. Items are named by index, since they may be large or secret."""
         end = f":{batch.start + len(batch.items)}" if self._is_batched else ""
         text = f"The call was for items[{batch.start}{end}]"
         if batch.offer is None:
@@ -333,7 +333,7 @@ def _declared_slots(offer: Offer) -> int:
 
 
 def _total_slots(offers: list[Offer]) -> int:
-    """Without any provider, one call finds out why."""
+    """Return how many calls to run at once. Without providers it is one, whose error gives the reason."""
     return max(1, sum(_declared_slots(offer) or LIMIT_USUAL for offer in offers))
 
 

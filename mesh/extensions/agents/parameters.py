@@ -115,7 +115,6 @@ class Parameters:
 
     @property
     def names(self) -> list[str]:
-        """The parameters that callers supply."""
         return self._names
 
     def by_name(self, arguments: Any) -> dict[str, Any]:
@@ -193,7 +192,7 @@ class Parameters:
         return value
 
     def _hint(self, arguments: Any) -> str:
-        """What to do if None or an object was meant as the value of the only parameter, and was read as all of them."""
+        """Return a hint for a caller whose None or dict was meant for the only parameter, not as all arguments."""
         if self._single or len(self._names) != 1 or not isinstance(arguments, Mapping) or self._names[0] in arguments:
             return ""
         (name,) = self._names

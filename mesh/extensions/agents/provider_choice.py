@@ -1,4 +1,4 @@
-"""Chooses the provider for a call, by what this node has measured itself.
+"""Client-side load balancing: chooses the provider for a call from this node's own measurements.
 
 A score weighs performance, match and free capacity, each from 0 to 1. Two of the best are drawn at random and
 the better one is taken (Mitzenmacher 2001, "The power of two choices"), so that many callers with the same view do not
@@ -59,14 +59,13 @@ class _Stats:
 
 
 class Scheduler(Generic[K]):
-    """Scores of providers, from the calls of one node."""
+    """Scores and ranks providers by the results of this node's calls."""
 
     def __init__(self, weights: ScoreWeights | None = None) -> None:
         self.weights = weights or ScoreWeights()
         self._seen: OrderedDict[K, _Stats] = OrderedDict()
 
     def began(self, key: K) -> None:
-        """Record that a call to ``key`` has started."""
         self._of(key).in_flight += 1
 
     def ended(self, key: K, now: int, *, took_ns: int | None, succeeded: bool, running: int | None = None) -> None:

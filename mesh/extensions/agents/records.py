@@ -1,4 +1,4 @@
-"""The records in the directory of agents."""
+"""The record types with which a node describes its agents and their functions in the agent directory."""
 
 from __future__ import annotations
 
@@ -111,7 +111,6 @@ Entries: TypeAlias = Annotated[list[AgentEntry], Meta(max_length=AGENTS_MAX)]
 
 
 def encode(entries: list[AgentEntry]) -> list[Any]:
-    """Encode the entries as the value of a register."""
     plain: list[Any] = msgspec.msgpack.decode(msgspec.msgpack.encode(entries))
     return plain
 

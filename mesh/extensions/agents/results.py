@@ -1,4 +1,4 @@
-"""Gives the result of a call or a task the type that its caller asks for with ``returns=``."""
+"""Converts the result of a call or a task to the type that the caller gave as ``returns=``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.messaging.content.part import is_parts
 
 
 class Marked(NamedTuple):
-    """Plain values, and whether they were a ``Part`` or a list of them. None: unknown, as in a task of format 2.
+    """A serialized result, and whether it was a ``Part`` or a list of them (None if unknown, as in data format 2).
 
     A call with ``returns=Marked`` returns this.
     """
@@ -22,7 +22,7 @@ class Marked(NamedTuple):
 
 
 def marked(value: Any) -> Marked:
-    """What a function has returned or yielded, as it is sent. Raises ``TypeError``."""
+    """Convert what a function has returned or yielded to its wire form. Raises ``TypeError``."""
     return Marked(plain(value), is_parts(value))
 
 

@@ -1,4 +1,4 @@
-"""The rights that this extension checks in a mesh by invitation."""
+"""The permissions that the agents extension checks in an invitation-only mesh."""
 
 from mesh.trust.policy import Need
 

@@ -46,7 +46,7 @@ log = escaping_logger("gossamer.agents")
 
 
 class TaskSlots(Protocol):
-    """The slots of one task function."""
+    """The concurrency slots of one task function."""
 
     def offer(self) -> None: ...
 
@@ -88,7 +88,6 @@ class Runner:
         self._hooks = Hooks(agent)
 
     def entry(self) -> AgentEntry:
-        """Return the agent's entry for the directory."""
         is_ready = self._is_warm and self._is_healthy and not self.agent.problem
         return msgspec.structs.replace(self.agent.entry(), state=self.state, is_ready=is_ready)
 
@@ -121,13 +120,11 @@ class Runner:
                 yield name, (self._running[each.name], self.free_slots(each.name, each.limit, LIMIT_USUAL))
 
     def occupy(self, name: str) -> None:
-        """Take a slot for a call or task."""
         self.running += 1
         self._running[name] += 1
         self._idle.clear()
 
     def release(self, name: str) -> None:
-        """Free the slot of a call or task."""
         self.running -= 1
         self._running[name] -= 1
         if not self.running:
@@ -146,7 +143,6 @@ class Runner:
     # -- calls -------------------------------------------------------------------------------------------------------
 
     def handler(self, function: Function, metrics: CallMetrics) -> Callable[[Request[Any]], Any]:
-        """Return the request handler for ``function``."""
         return partial(self._stream if function.is_stream else self._answer, function, metrics)
 
     async def _refusal(self, function: Function, request: Request[Any]) -> str | None:
@@ -171,7 +167,7 @@ class Runner:
         return None
 
     def _invalid(self, wrong: ArgumentsRefused) -> list[Any]:
-        """The answer to wrong arguments. The handler's span fails with them."""
+        """Return the response to invalid arguments, and mark the handler's span as failed."""
         if (span := ACTIVE.get()) is not None:
             span.fail(wrong)
         return as_body(Answer(INVALID, str(wrong), self.running))
@@ -358,7 +354,6 @@ class Runner:
             self._changed()
 
     def resume(self) -> None:
-        """Accept calls again."""
         if self.state != "active":
             self.state = "active"
             self._changed()
@@ -391,7 +386,6 @@ class Runner:
                 await asyncio.sleep(max(backoff.next_s(), loop.every_s))
 
     async def _check(self) -> None:
-        """Run the agent's readiness checks."""
         was, self._is_healthy = self._is_healthy, all([await self._is_ready(each) for each in self.agent.checks])
         if was != self._is_healthy:
             self._changed()

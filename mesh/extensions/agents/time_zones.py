@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 
 def zone_of(given: str | tzinfo) -> tzinfo:
-    """Raises ``ValueError`` and ``TypeError``. "UTC" needs no database."""
+    """Return the time zone for ``given``. Raises ``ValueError`` and ``TypeError``. "UTC" needs no database."""
     if isinstance(given, tzinfo):
         if not hasattr(given, "localize"):
             return given

@@ -1,4 +1,4 @@
-"""What a wait has to know of the task that makes it: how to give up its slot, and when its step ends."""
+"""Context variables that let code waiting inside a task release the task's concurrency slot, and see its deadline."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossame
 
 @dataclass(slots=True)
 class CurrentTry:
-    """One try of a step. Its times are those of the loop.
+    """One try of a step. All times are event loop times.
 
-    A call in it waits while all providers are full. That must leave the step time for its fallback.
+    A call inside the step waits while all providers are busy, but must leave the step time for its fallback.
     """
 
     began: float
@@ -39,11 +39,11 @@ class CurrentTry:
 
     @property
     def deadline(self) -> float:
-        """Calls wait for a provider until then. A renewal does not move it, or they would use up the new time too."""
+        """The deadline for provider waits. A renewal does not move it, or calls would use up the new time too."""
         return min(self.began + self.timeout_s, inf if self.enclosing is None else self.enclosing.deadline)
 
     def renew(self, now: float) -> None:
-        """Begin the timeout anew, since a call has waited in vain. Only the first time counts, so the try ends."""
+        """Restart the timeout after a call has waited without success. This works only once, so the try still ends."""
         if self.renewed is None:
             self.renewed = now
         if self.enclosing is not None:
@@ -51,7 +51,7 @@ class CurrentTry:
 
 
 CURRENT_TRY: ContextVar[CurrentTry | None] = ContextVar("gossamer.current_try", default=None)
-"""It is None outside of steps."""
+"""The try of the running step, or None outside of steps."""
 
 SERVES_STEP: ContextVar[bool] = ContextVar("gossamer.serves_step", default=False)
 """Whether the running capability was called by a step, directly or through other capabilities."""
@@ -64,6 +64,6 @@ def current_holder() -> SlotHolder | None:
 
 
 def without_slot(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-    """``work``. If the function of a task awaits it, the task holds no slot for it meanwhile."""
+    """Wrap ``work`` so that a durable task releases its concurrency slot while it awaits the result."""
     holder = current_holder()
     return work if holder is None else holder.without_slot(work)

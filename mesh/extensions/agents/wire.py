@@ -1,4 +1,4 @@
-"""The body of a call to an agent, and of its answer."""
+"""The wire format of a call to an agent, and of its response."""
 
 from __future__ import annotations
 
@@ -60,7 +60,6 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
 
 
 def as_body(message: Ask | Answer) -> list[Any]:
-    """Encode a message as a MessagePack value."""
     fields = list(msgspec.structs.astuple(message))
     if isinstance(message, Answer):
         return fields if message.job_calls else fields[:-1]

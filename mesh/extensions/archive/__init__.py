@@ -1,8 +1,8 @@
-"""The archive: finished tasks with their events, calls of agents, and mirrors of spaces.
+"""The archive: a searchable history of finished tasks and agent calls, and database mirrors of spaces.
 
-``collector`` copies what ends on a node into that node's own file, ``local``. If the node has the URL of a database,
-``forwarder`` sends it on from there, so an outage only delays. ``history`` reads both. ``interface`` is what a database
-has to do, and each driver is named for its system.
+``collector`` copies the tasks and calls that end on a node into that node's own file, ``local``. If the node has the
+URL of a database, ``forwarder`` sends them on from there, so an outage only delays. ``history`` reads both.
+``interface`` defines the driver interface, and each driver is named for its database.
 """
 
 from mesh.base.manifest import CommandEntry, Manifest

@@ -1,4 +1,4 @@
-"""Joins the parts of the archive on one node, for one run."""
+"""Creates and coordinates the archive's components on a running node: collector, forwarder, mirrors and hand-over."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ log = logging.getLogger("gossamer.archive")
 
 
 class Archiver:
-    """``folder``: for the node's own archive; None keeps that in memory. ``target``: its database, if it has one."""
+    """Runs a node's archive, stored in ``folder`` (None: in memory). ``target`` is its external database, if any."""
 
     def __init__(self, context: Context, folder: Path | None, target: Target | None, mirrors: tuple[str, ...]) -> None:
         self._context, self.losses = context, Losses(context)
@@ -83,7 +83,7 @@ class Archiver:
 
     @property
     def shared_database(self) -> str:
-        """The name of its database, unless that is a file, which is another one on each machine."""
+        """The name of the external database, unless that is a file, which machines do not share."""
         return "" if self.database is None or self.database.url.scheme == "sqlite" else str(self.database.url)
 
     async def _flush(self) -> StorageFault | None:
@@ -115,7 +115,7 @@ class Archiver:
                 return rows
 
         if hidden:
-            # The asker takes a short page for the last one, so further rows replace the hidden ones.
+            # The requester takes a short page for the last one, so further rows replace the hidden ones.
             rows = [*await read_pages(request.query, find, lambda page: visible(page, hidden, find))]
         else:
             rows = await find(request.query)

@@ -19,7 +19,7 @@ ERROR_CHARS_MAX = 1000
 
 
 class Calls:
-    """``with_bodies``: also the arguments and results. As with tasks, a large one is replaced by its size."""
+    """Archives calls. ``with_bodies`` adds arguments and results; a large one is replaced by its size, as for tasks."""
 
     def __init__(self, context: Context, collector: Collector, *, with_bodies: bool) -> None:
         self._context, self._collector, self._with_bodies = context, collector, with_bodies
@@ -27,7 +27,7 @@ class Calls:
         self._run = f"{context.id.short}.{context.peers[context.id].incarnation}"
 
     def record(self, call: Answered) -> None:
-        """A call has ended. One in a private namespace is left out, since every member can search the archive."""
+        """Archive a finished call, unless its namespace is private: every member can search the archive."""
         if self._context.rights.is_private(call.namespace):
             return
         context, span, error = self._context, ACTIVE.get(), call.error

@@ -1,8 +1,8 @@
-"""Copies the tasks that end on this keeper, and the calls that this node answers, into its own archive.
+"""Copies the finished tasks that this node stores, and the calls that it serves, into its local archive.
 
-A task's path only appends its record to a list, which is written in batches. That list is lost in a crash, but the
-records are still on the keeper's disk. So after each start they are compared with the archive (the *sweep*), and the
-keeper forgets no record before it is archived.
+A finished task's record is only appended to a list, which is written in batches. That list is lost in a crash, but the
+records are still on the keeper's disk. So after each start they are compared with the archive (a sweep), and the keeper
+deletes no record before it is archived.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from mesh.extensions.records.keeper import Keeper
 from mesh.extensions.records.wire import Kind, Row
 from mesh.extensions.tasks.journal.entries import Ended, decode
 
-WRITE_AFTER_S = 0.5  # from the first item of a batch
+WRITE_AFTER_S = 0.5  # delay from the first item of a batch to its write
 WRITE_EVERY_S = 5.0  # at most, unless a database waits for them: a commit costs as much as a hundred items
 PRUNE_EVERY_S = 600.0  # by age. The size is checked after each write
 SWEEP_PAUSE_S = 0.01  # after each page of the keeper's index, which takes about 2 ms
@@ -37,7 +37,7 @@ RECORDS_MAX = 100_000  # queued records; further ones are left to a sweep
 WAITING_BYTES_MAX = 64 << 20  # size of the queue; further calls are lost, and further tasks are left to a sweep
 ITEM_OVERHEAD_BYTES = 300  # in memory, beside its body
 JOURNAL_BYTES_MAX = 4 << 20  # a longer journal has only its beginning and end archived
-TURN = 256  # records or lines that are read in one turn of the event loop
+TURN = 256  # records or lines that are read in one iteration of the event loop
 DISKLESS_BYTES_MAX = 64 << 20  # size of an archive in memory
 CACHED_MAX = 1024  # sets of keepers, and names of nodes
 
@@ -47,7 +47,7 @@ log = logging.getLogger("gossamer.archive")
 
 
 class _End(Struct, frozen=True, gc=False):
-    """What is read of the head of a record."""
+    """The fields that the archive decodes from the head of a task record."""
 
     name: str = ""
     namespace: str = ""
@@ -62,7 +62,7 @@ _decode_end = msgspec.msgpack.Decoder(_End).decode
 
 
 class Collector:
-    """``on_written`` is called when the archive has new items."""
+    """Writes to the local archive in batches. ``on_written`` is called when the archive has new items."""
 
     def __init__(self, context: Context, local: LocalArchive, losses: Losses) -> None:
         self._context, self._local, self._losses, self._config = context, local, losses, context.config.archive
@@ -95,7 +95,7 @@ class Collector:
             self._sweep_soon()
 
     def add(self, item: Item) -> None:
-        """Archive it with the next batch."""
+        """Queue an item for the next batch."""
         if self._waiting_bytes > WAITING_BYTES_MAX:
             self._losses.add(1, "the write queue of this node's archive is full. Check its disk")
             self._sweep_soon()
@@ -112,7 +112,7 @@ class Collector:
 
     @property
     def _oldest_ms(self) -> int:
-        """What has ended before this time would be removed again at once."""
+        """The retention cutoff: an item that ended earlier would be pruned at once."""
         now_ms = self._context.now_ms()
         return max(self._expired_ms(), min(self._local.pruned_ms + 1, now_ms))
 
@@ -170,7 +170,7 @@ class Collector:
             self._has_batch.clear()
 
     async def put(self, items: Sequence[Item]) -> None:
-        """Write these now. Raises ``StorageFault``."""
+        """Write the items without waiting for a batch. Raises ``StorageFault``."""
         await self._local.put(items)
         if self.on_written is not None:
             self.on_written()
@@ -193,7 +193,7 @@ class Collector:
     # -- from records to items ---------------------------------------------------------------------------------------
 
     def _item(self, row: Row, journal: ArchivedJournal | None) -> Item | None:
-        """None if the task has not ended. ``journal``: of a record whose lines are not in ``row``."""
+        """Build the item, or None if the task has not ended. Pass ``journal`` if ``row`` lacks the record's lines."""
         header = row.header
         if (end := _end_of(row)) is None:
             return None
@@ -271,7 +271,7 @@ class Collector:
                 self._is_swept.set()
 
     async def _sweep(self) -> None:
-        """The newest come first, since those are the ones that a crash has left out."""
+        """Archive the finished tasks that were missed. The newest come first, since a crash loses those."""
         assert self._keeper is not None
         await self._keeper.loaded.wait()
         store, after = self._keeper.store, FIRST
@@ -301,7 +301,7 @@ class Collector:
                 self._records.append(row)
 
     async def before_forgetting(self, names: list[str]) -> None:
-        """If the archive cannot be written, the items wait in memory, and the keeper is not held up."""
+        """Archive records before they are deleted. If that fails they wait in memory, so the keeper is not blocked."""
         if not self._is_swept.is_set():
             await self._catch_up(names)
         with suppress(StorageFault):

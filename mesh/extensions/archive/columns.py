@@ -1,4 +1,4 @@
-"""The copy of a row that people query in their database. The mesh itself reads only the packed row. Pure."""
+"""Converts archive rows to database columns for users' own queries, without I/O. The mesh reads only the packed row."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control request of ``gossamer history`` and of the page."""
+"""The request with which ``gossamer history`` and the live page query the archive."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.extensions.archive.extension import ArchiveExtension
 from mesh.extensions.archive.history import ArchiveList
 from mesh.extensions.archive.interface import ArchiveRow, Kind, Position, Time
 
-ROWS_MAX = 1000  # in one answer
+ROWS_MAX = 1000  # rows in one response
 LARGE = ("arguments", "result", "traceback")
 
 

@@ -1,4 +1,4 @@
-"""The database that a node's URL names: writes that outlast an outage and a bad row, and reads."""
+"""Reads and writes the external archive database. It retries writes during an outage, and skips rejected rows."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from mesh.extensions.archive.interface import KINDS, Archive, ArchiveQuery, Arch
 from mesh.extensions.archive.losses import Losses
 from mesh.extensions.connections.extension import AdaptersExtension
 
-PUT_ROWS = 500  # in one call of the driver
+PUT_ROWS = 500  # rows in one call of the driver
 
 
 class Database:
-    """``sent`` counts the rows that it has taken. ``last_sent`` is the last task or call among them."""
+    """The external database. ``sent`` counts the rows stored; ``last_sent`` is the last task or call among them."""
 
     def __init__(self, context: Context, target: Target, losses: Losses) -> None:
         self.url, self._losses, self.sent = target.url, losses, 0
@@ -45,7 +45,7 @@ class Database:
             await self._put(rows[len(rows) // 2 :])
 
     async def find(self, query: ArchiveQuery) -> list[ArchiveRow]:
-        """One attempt. Raises ``AdapterError``."""
+        """Query the database, without retries. Raises ``AdapterError``."""
         if self.supervisor.error is not None:  # the node keeps trying anyway, and a reader need not wait for that
             raise self.supervisor.error.with_traceback(None)
         async with self.supervisor.use() as driver:

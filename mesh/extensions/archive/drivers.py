@@ -1,4 +1,4 @@
-"""The drivers of archives, and the options that all their URLs have."""
+"""Selects the archive driver for a database URL, and parses the URL options that all drivers share."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ DRIVERS = Drivers[AbstractAsyncContextManager[Archive]]("archive", BUILT_IN)
 
 
 class Target(NamedTuple):
-    """The database of a node, and what creates a connection to it."""
+    """A node's external database, with the factory for connections to it."""
 
     url: Url
     create: Callable[[Url], AbstractAsyncContextManager[Archive]] = DRIVERS.create
 
     @classmethod
     def of(cls, given: object) -> Target:
-        """For a URL or a driver. Raises ``InvalidUrl``, ``MissingExtra`` and ``TypeError``."""
+        """Create the target for a URL or a driver. Raises ``InvalidUrl``, ``MissingExtra`` and ``TypeError``."""
         if isinstance(given, str):
             keep_ms_of(url := DRIVERS.parse(given))
             return cls(url)

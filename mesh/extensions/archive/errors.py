@@ -1,4 +1,4 @@
-"""The error of an archive's driver."""
+"""The exception with which an archive driver rejects a row."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The event of the archive."""
+"""The event that reports rows which could not be archived."""
 
 from __future__ import annotations
 

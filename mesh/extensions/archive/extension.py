@@ -44,7 +44,7 @@ class ArchiveExtension(Extension):
         mirror: str | Iterable[str] = (),
         calls: bool | str = False,
     ) -> None:
-        """Raises ``ValueError``, ``TypeError`` and ``MissingExtra``."""
+        """Validate and store the archive options. Raises ``ValueError``, ``TypeError`` and ``MissingExtra``."""
         if calls not in (False, True, "bodies"):
             raise ValueError(f'archive_calls must be True, False or "bodies", got {calls!r:.80}')
         mirrors = (mirror,) if isinstance(mirror, str) else tuple(dict.fromkeys(mirror))
@@ -133,7 +133,7 @@ class ArchiveExtension(Extension):
         return self._archiver
 
     async def history(self, **fields: Any) -> ArchiveList:
-        """``fields``: those of an ``ArchiveQuery``, and ``since``. Raises ``ValueError``."""
+        """Query the archive. ``fields`` are those of ``ArchiveQuery``, and ``since``. Raises ``ValueError``."""
         from mesh.extensions.archive.history import Search, checked_query
 
         query = checked_query(self.context.now_ms(), **fields)
@@ -151,7 +151,7 @@ class ArchiveExtension(Extension):
             await self.archiver.hand_over(deadline)
 
     def _has_file(self) -> bool:
-        """A node that has never kept a task may still have inherited an archive."""
+        """Whether the archive file exists. A node that never stored a task may have received one in a hand-over."""
         return self._data is not None and not self.context.is_simulated and (Path(self._data) / FILE).exists()
 
     def close(self) -> None:

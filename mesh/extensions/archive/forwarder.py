@@ -1,6 +1,6 @@
-"""Sends the items of a node's own archive to its database, in the order in which they were written.
+"""Forwards the items of a node's local archive to the external database, in the order in which they were written.
 
-Each keeper of a task sends it, so the task arrives while any of them lives. A repeat changes nothing there.
+Every node that stores a task forwards it, so it arrives as long as one of them runs. The writes are idempotent.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from mesh.extensions.archive.local import LocalArchive
 from mesh.extensions.archive.losses import Losses
 
 BATCH_ITEMS = 200
-AGAIN_S = 1.0  # after a fault of the node's own archive
+AGAIN_S = 1.0  # retry delay after a failure of the local archive
 CHECK_EVERY_S = 15.0  # an idle connection is tried, so that ``doctor`` knows its state
 PRUNE_EVERY_S = 3600.0
 PRUNE_S = 600.0
@@ -29,7 +29,7 @@ log = logging.getLogger("gossamer.archive")
 
 
 class Forwarder:
-    """One for each node with a database."""
+    """The background sender of a node that has an external database."""
 
     def __init__(self, context: Context, local: LocalArchive, database: Database, losses: Losses) -> None:
         self._context, self._local, self._database, self._losses = context, local, database, losses
@@ -42,11 +42,11 @@ class Forwarder:
 
     @property
     def unsent(self) -> int:
-        """At most this many items wait."""
+        """An upper bound for the number of items that have not been forwarded."""
         return self._local.last_seq - self._local.sent_seq
 
     async def run(self) -> None:
-        """Continue for as long as the node runs."""
+        """Forward new items until the node stops."""
         while True:
             self._has_work.clear()
             try:

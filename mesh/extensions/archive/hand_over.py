@@ -1,4 +1,4 @@
-"""Gives a stopping node's archive to members that stay, so that a smaller mesh has the same history.
+"""Transfers a stopping node's archive to the remaining members, so that scaling down loses no history.
 
 An item needs no copy if the database has it, or if two of its holders stay: a majority of its keepers had the task, so
 one of those two has it. All other items are offered to two members, which fetch those that they lack.
@@ -37,7 +37,7 @@ class Offer(Struct, array_like=True, frozen=True):
 
 
 class HandOver:
-    """Both sides of it, on one node."""
+    """Sends this node's archive at shutdown, and receives the archives of other stopping nodes."""
 
     def __init__(self, context: Context, local: LocalArchive, collector: Collector) -> None:
         self._context, self._local, self._collector = context, local, collector
@@ -65,7 +65,7 @@ class HandOver:
         return placement.successors(peers[self._context.id], peers.values(), keeps_original=True)
 
     async def _staying(self) -> list[NodeId]:
-        """The best successors come first: those with a disk, and among them those that may see the most."""
+        """Return the remaining members, best first: those with a disk, and among them those with the widest access."""
         context = self._context
 
         async def stays(peer: Peer) -> bool:

@@ -1,4 +1,4 @@
-"""``node.history()``: asks all members and the database, and joins their answers."""
+"""Implements ``node.history()``: queries all members and the external database, and merges their results."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from mesh.transport.identity import NodeId
 
 PAGE = 200  # rows that a member sends at once
 EVENTS_PAGE = 2000  # each page replays a journal, whose size is limited
-MEMBER_S = 10.0  # then a member counts as silent
+MEMBER_S = 10.0  # timeout after which a member counts as unresponsive
 RELAYED_S = 3.0  # a relayed request is sent again then, since a loss on its way is not reported
 TIMESTAMP_LEAST_S = 1e9  # the year 2001 as a time, and 31 years as a duration
 
@@ -57,14 +57,14 @@ class ArchiveList(list[ArchiveRow]):
 
 
 class FindRequest(Struct, array_like=True, frozen=True):
-    """``asked``: the database that the asker reads itself, or ""."""
+    """A history query to a member. ``asked`` names the database that the requester reads itself, or is ""."""
 
     query: ArchiveQuery
     asked: str
 
 
 class Reply(Struct, array_like=True, frozen=True):
-    """``silent``: the member's database, if that did not answer."""
+    """A member's response to a history query. ``silent`` names its database if that did not respond."""
 
     has_archive: bool
     rows: list[ArchiveRow] = []
@@ -72,7 +72,7 @@ class Reply(Struct, array_like=True, frozen=True):
 
 
 def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = None, **fields: Any) -> ArchiveQuery:
-    """Raises ``ValueError`` and ``TypeError``."""
+    """Build and validate a query. Raises ``ValueError`` and ``TypeError``."""
     if isinstance(since, datetime):
         fields["since_ms"] = valid_time(round(since.timestamp() * 1000))
     elif isinstance(since, int | float) and TIMESTAMP_LEAST_S <= since < inf:
@@ -170,13 +170,13 @@ class Search:
             return msgspec.msgpack.decode(await anext(replies, b""), type=Reply)
 
     async def _shown(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
-        """Members send what this node may see. A client or a visitor of the page may see less."""
+        """Filter the rows for the caller: a client or a user of the live page may see less than this node."""
         hidden = hidden_from(self._context) | hidden_from(self._context, self._context.id)
         page = await visible(page, hidden, self._find)
         return await self._current(self._without_repeated_keys(page))
 
     def _without_repeated_keys(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
-        """Each mirror has its own row for a key, also a mirror that has ended. The newest row comes first."""
+        """Keep the first, and so newest, row of each key. Each mirror has its own row, even a stopped mirror."""
         rows = []
         for row in page:
             if row.row_id not in self._keys:
@@ -186,7 +186,7 @@ class Search:
         return rows
 
     async def _current(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
-        """A failed task and its canceled children can be retried. A former keeper then still has the earlier end."""
+        """Drop outdated rows. After a retry, a former keeper still has the earlier end of a task or its children."""
         failed = [row.row_id for row in page if row.kind == "task" and row.state in ("failed", "canceled")]
         if not failed:
             return page

@@ -1,4 +1,4 @@
-"""``Archive``: what a database does for the mesh, with its rows and its one query."""
+"""``Archive``: the interface that database drivers implement, with its row and query types."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A task or call as a node's own archive stores it, and the rows that are decoded from it. Pure.
+"""The storage format of tasks and calls in the local archive, and its conversion to rows. This does no I/O.
 
 A task is stored as the bytes of its journal, so archiving it decodes almost nothing.
 """
@@ -33,8 +33,11 @@ encode = msgspec.msgpack.Encoder().encode
 
 
 class Item(Struct, array_like=True, frozen=True, gc=False):
-    """``holders``: the nodes that archive it too, this one included. ``node``: the name of the one that ran it.
-    ``body``: an ``ArchivedJournal``, or the details of a call."""
+    """One task or call in the local archive.
+
+    ``holders``: the nodes that archive it too, this one included. ``node``: the name of the one that ran it. ``body``:
+    an ``ArchivedJournal``, or the details of a call.
+    """
 
     row_id: str
     kind: Literal["task", "call"]
@@ -60,14 +63,16 @@ _decode_journal = msgspec.msgpack.Decoder(ArchivedJournal).decode
 
 
 def row_id_of(key: str) -> str:
-    """For the record ``ID/BIRTH``. A task that runs again under the same id has another birth. The birth comes first,
-    so that new rows are appended to an index, which costs a fraction of inserting them at random."""
+    """Return the row id of the record ``ID/BIRTH``.
+
+    A task that runs again under the same id has another birth. The birth comes first, so that new rows are appended to
+    an index, which costs a fraction of inserting them at random.
+    """
     id, _, birth = key.partition("/")
     return f"{birth.zfill(BIRTH_CHARS - 1)}/{id}"
 
 
 def holders_of(nodes: Iterable[bytes]) -> bytes:
-    """The value of ``Item.holders``."""
     return b"".join(sorted(each[:HOLDER_BYTES] for each in nodes))
 
 
@@ -113,7 +118,7 @@ def _head(journal: ArchivedJournal) -> Head:
 
 
 def _end(journal: ArchivedJournal) -> Ended | None:
-    """The end that counts. Further ones that follow it only close the time for a retry."""
+    """Return the entry that ended the task. Later end entries only close its retry window."""
     found = None
     for entry in map(decode, reversed(journal.entries)):
         if isinstance(entry, Ended):

@@ -24,7 +24,7 @@ from mesh.transport.runtime.process_forks import keep
 T = TypeVar("T")
 
 TABLE = "node_items"
-CLOSE_S = 10.0  # then the thread is left to finish by itself
+CLOSE_S = 10.0  # timeout of a close; then the thread is left to finish by itself
 BATCH_BYTES = 4 << 20  # size of the items that are read or written at once; the last one may exceed it
 STATEMENT_IDS = 960  # old versions of SQLite allow 999 parameters
 PRUNE_ITEMS = 256  # items that are removed before the size is measured again
@@ -44,7 +44,7 @@ SCHEMA = (
 WIDTH = 1 + len(Item.__struct_fields__)
 _VALUES = f"({', '.join('?' * WIDTH)})"
 _CHANGES = ", ".join(f"{each} = excluded.{each}" for each in ("seq", *Item.__struct_fields__[1:]))
-# After each statement the thread waits for the interpreter, so one has many items. Each size is prepared only once.
+# After each statement the thread waits for the GIL, so one has many items. Each size is prepared only once.
 INSERTS = {
     count: f"INSERT OR FAIL INTO {TABLE} (seq, {COLUMNS}) VALUES {', '.join([_VALUES] * count)} "
     f"ON CONFLICT (row_id) DO UPDATE SET {_CHANGES} WHERE version < excluded.version"
@@ -55,15 +55,15 @@ log = logging.getLogger("gossamer.archive")
 
 
 class Known(NamedTuple):
-    """What is stored under a row id."""
+    """The version and the time of a stored item."""
 
     version: int
     at_ms: int
 
 
 class LocalArchive:
-    """Each write gives an item the next number, ``seq``. ``target`` names the database to which the items are sent, if
-    there is one; the file remembers for each target how far that has come.
+    """The local SQLite archive. Each write gives an item the next sequence number, ``seq``. ``target`` names the
+    database to which the items are sent, if there is one; the file records how far each target has got.
 
     It is opened at first use, and works in a thread unless ``is_simulated``. All methods raise ``StorageFault``.
     """
@@ -137,7 +137,7 @@ class LocalArchive:
     # -- writing -----------------------------------------------------------------------------------------------------
 
     async def put(self, items: Sequence[Item]) -> None:
-        """Store those of which no equal or higher version is here."""
+        """Store each item, unless an equal or higher version is already stored."""
 
         def work(db: sqlite3.Connection) -> None:
             holders = {each.holders for each in items} - self._holders
@@ -201,7 +201,7 @@ class LocalArchive:
         return await self._run(work)
 
     async def mark_sent(self, seq: int) -> None:
-        """The target has all items up to this number."""
+        """Record that the external database has all items up to this sequence number."""
 
         def work(db: sqlite3.Connection) -> None:
             if db is self._read_from and seq > self.sent_seq:  # else the file was begun anew meanwhile
@@ -222,7 +222,7 @@ class LocalArchive:
         return await self._run(lambda db: db.execute(select, (self.sent_seq, before_seq, count)).fetchall())
 
     async def known(self, row_ids: Sequence[str]) -> dict[str, Known]:
-        """Those of these items that are here."""
+        """Look up which of these items are stored."""
 
         def work(db: sqlite3.Connection) -> dict[str, Known]:
             found: dict[str, Known] = {}

@@ -13,7 +13,7 @@ REASON_CHARS_MAX = 500
 
 
 class Losses:
-    """The first loss is reported at once, and those that follow it together."""
+    """Rate-limits ``ArchiveRowsLost``: the first loss is reported at once, and later ones are reported together."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -31,7 +31,7 @@ class Losses:
             self._timer = self._context.call_later(wait_s, self.report)
 
     def report(self) -> None:
-        """Report what is left, now."""
+        """Emit the event for the unreported losses now."""
         if self._timer is not None:
             self._timer.cancel()
         if self._unreported:

@@ -1,8 +1,8 @@
-"""Keeps one row in the database for each key of a space. A removed key keeps a row, so that no late write revives it.
+"""Mirrors a space to the database, one row per key. A deleted key leaves a tombstone, so no late write revives it.
 
 Every node that mirrors the space writes each change that it sees, with a version from its clock. Whichever node's write
-wins, its last one has the final value. That fails only if this node ends or is cut off first. So whenever members
-change, each node *compares* all rows with its space, and replaces those that differ with a higher version.
+wins, its last one has the final value. That fails only if this node stops or is partitioned first. So whenever members
+change, each node compares all rows with its space, and replaces those that differ with a higher version.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Mirror:
             self._follow_space()
 
     async def run(self) -> None:
-        """Continue for as long as the node runs."""
+        """Keep the mirror up to date until the node stops."""
         await self._context.wait_for("first member")
         while True:
             await self.flush()
@@ -112,7 +112,7 @@ class Mirror:
         return True
 
     async def _catch_up(self) -> None:
-        """A node that is behind would replace rows by older values."""
+        """Wait for the other members' changes, since a stale replica would overwrite rows with older values."""
         context = self._context
 
         async def ask(member: NodeId) -> int:

@@ -33,7 +33,7 @@ _KEY_ESCAPES = str.maketrans({".": "\uff0e", "$": "\uff04", "\uff0e": "␛\uff0e
 
 
 class MongoArchive:
-    """See ``Archive``. Each kind has a collection, with the same fields as the tables in SQL."""
+    """The MongoDB driver. Each kind has a collection, with the same fields as the tables in SQL."""
 
     def __init__(self, url: Url) -> None:
         self._url = url

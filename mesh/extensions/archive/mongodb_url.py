@@ -1,4 +1,4 @@
-"""The URL of MongoDB, with ``mongodb://`` or ``mongodb+srv://``.
+"""Converts a ``mongodb://`` or ``mongodb+srv://`` archive URL to client arguments.
 
 Source  MongoDB's manual, "Connection String Options".
 """
@@ -34,7 +34,7 @@ _SPELLINGS = {option.lower(): option for option in OPTIONS} | {"ssl_ca_certs": "
 
 
 class MongoUrl:
-    """Raises ``InvalidUrl``."""
+    """A validated MongoDB URL. Raises ``InvalidUrl``."""
 
     def __init__(self, url: Url) -> None:
         url = replace(url, options={_SPELLINGS.get(name.lower(), name): text for name, text in url.options.items()})
@@ -53,7 +53,7 @@ class MongoUrl:
         self._url = replace(url, has_tls=has_tls, cacert=cacert, cert=cert)
 
     def arguments(self) -> dict[str, Any]:
-        """Those of the client. It reads the files, and raises ``AdapterError``."""
+        """Return the client's arguments. Reads the files that the URL names, and raises ``AdapterError``."""
         url = self._url
         writers = url.options.get("w", "1")
         arguments: dict[str, Any] = {

@@ -18,7 +18,7 @@ from mesh.extensions.archive.postgresql_url import OPTIONS, PostgresUrl
 from mesh.extensions.archive.sql import Statements, parameters
 from mesh.extensions.connections.supervisor import CHECK_SERVER, OPEN_S
 
-PRUNE_ROWS = 5000  # in one transaction
+PRUNE_ROWS = 5000  # rows deleted in one transaction
 CREATION_LOCK = 0x676F7373616D6572  # "gossamer". Concurrent CREATE TABLE IF NOT EXISTS fail without a lock
 ENCODINGS = ("UTF8", "SQL_ASCII")  # any other refuses each row with a character that it lacks
 
@@ -41,7 +41,7 @@ REMEDIES = {
 
 
 class PostgresArchive:
-    """See ``Archive``."""
+    """The ``Archive`` driver for PostgreSQL."""
 
     def __init__(self, url: Url) -> None:
         self._sql = Statements(
@@ -68,7 +68,7 @@ class PostgresArchive:
         return self
 
     async def _connect(self) -> Any:
-        """Each host gets a share of the time. asyncpg would spend all of it on a first one that does not answer."""
+        """Connect, with a share of the timeout for each host. asyncpg would spend it all on a dead first host."""
         arguments = self._server.arguments()
         timeout_s = self._server.connect_timeout_s or 2 * OPEN_S  # by default the supervisor's limit comes first
         *others, (last_host, last_port) = self._server.addresses

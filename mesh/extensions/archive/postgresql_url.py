@@ -1,4 +1,4 @@
-"""The URL of PostgreSQL, as libpq, JDBC, SQLAlchemy and Prisma write it.
+"""Parses PostgreSQL archive URLs, in the dialects of libpq, JDBC, SQLAlchemy and Prisma.
 
 Source  PostgreSQL's manual, "Connection Strings" and "SSL Support".
 """
@@ -35,7 +35,10 @@ OPTIONS = (
 
 
 class PostgresUrl:
-    """Raises ``InvalidUrl``. Without a host, ``addresses`` leaves the choice to PGHOST and the usual local sockets."""
+    """A validated PostgreSQL URL.
+
+    Raises ``InvalidUrl``. Without a host, ``addresses`` leaves the choice to PGHOST and the usual local sockets.
+    """
 
     def __init__(self, url: Url) -> None:
         self._url = url
@@ -61,7 +64,7 @@ class PostgresUrl:
         url = self._url
         mode = url.choice("ssl", (*SSL_MODES, "true", "false"))
         mode = url.choice("sslmode", SSL_MODES, {"true": "verify-full", "false": "disable"}.get(mode, mode))
-        # asyncpg has no channel binding. A checked certificate and name also keep out a server in the middle.
+        # asyncpg has no channel binding. A checked certificate and name also prevent a man-in-the-middle attack.
         is_bound = url.choice("channel_binding", ("disable", "prefer", "require")) == "require"
         if url.has_tls or is_bound or self._trusts_system:
             least = "verify-full"
@@ -82,7 +85,7 @@ class PostgresUrl:
         return max(mode or least, least, key=SSL_MODES.index)
 
     def arguments(self) -> dict[str, Any]:
-        """Those of ``asyncpg.connect``, without the address. It reads the files, and raises ``AdapterError``."""
+        """Return the arguments of ``asyncpg.connect`` except the address. Reads files; raises ``AdapterError``."""
         url = self._url
         default_name = url.options.get("fallback_application_name", "gossamer")
         settings = {"application_name": url.options.get("application_name", default_name)}

@@ -17,7 +17,7 @@ from mesh.extensions.connections.supervisor import Supervisor
 
 
 async def read_archive(url: Url, query: ArchiveQuery) -> ArchiveList:
-    """A SQLite file may also be a node's own archive. Reading that one blocks. Raises ``AdapterError``."""
+    """Query an archive. It may be a node's local SQLite file, whose reads block. Raises ``AdapterError``."""
     if url.scheme == "sqlite" and (found := await _read_own_file(url, query)) is not None:
         return found
     async with aclosing(Supervisor("archive", url, DRIVERS.create)) as supervisor:

@@ -76,14 +76,14 @@ class _Client(Redis):  # type: ignore[misc, unused-ignore]
 
 
 class RedisArchive:
-    """See ``Archive``. A write is as durable as the server's ``appendonly`` and ``appendfsync`` make it."""
+    """The Redis driver. A write is as durable as the server's ``appendonly`` and ``appendfsync`` make it."""
 
     def __init__(self, url: Url) -> None:
         self._prefix = checked_prefix(url, *OPTIONS)
         self._server = RedisUrl(url)
 
     async def __aenter__(self) -> Self:
-        never = Retry(NoBackoff(), 0)  # the supervisor repeats
+        never = Retry(NoBackoff(), 0)  # the supervisor retries
         pool = ConnectionPool(connection_class=self._server.connection_class, retry=never, **self._server.arguments())
         self._redis = _Client.from_pool(pool)
         return self

@@ -1,4 +1,4 @@
-"""The tables and statements that SQLite and PostgreSQL share. Text from users is always a parameter. Pure."""
+"""Builds the SQL that the SQLite and PostgreSQL drivers share. User input is always a bound parameter."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ LAST_CHARACTER = "\U0010ffff"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statements:
-    """``mark`` precedes the number of a parameter. ``text``, ``json`` and ``blob`` are types of columns; text must sort
-    by its bytes. ``time`` is the type of the column ``at``, with its expression."""
+    """Builds the statements for one SQL dialect.
+
+    ``mark`` precedes the number of a parameter. ``text``, ``json`` and ``blob`` are types of columns; text must sort by
+    its bytes. ``time`` is the type of the column ``at``, with its expression.
+    """
 
     prefix: str
     mark: str
@@ -45,7 +48,7 @@ class Statements:
         return statements
 
     def upsert(self, kind: Kind) -> str:
-        """Takes ``parameters(row)``."""
+        """Return the upsert statement, which takes ``parameters(row)``."""
         table, (_, id, name) = self.table(kind), TABLES[kind]
         columns = ("row_id", id, name, "state", "value", "at_ms", "version", "packed")
         marks = ", ".join(f"{self.mark}{number}" for number in range(1, len(columns) + 1))
@@ -83,6 +86,6 @@ class Statements:
 
 
 def parameters(row: ArchiveRow) -> tuple[Any, ...]:
-    """Those of ``Statements.upsert``. Raises ``RowRefused``."""
+    """Return the parameters of ``Statements.upsert``. Raises ``RowRefused``."""
     packed, texts = row.pack(), map(as_text, (row.id, row.name, row.state))
     return row.row_id, *texts, as_json(row.value), row.at_ms, row.version, packed

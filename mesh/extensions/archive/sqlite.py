@@ -18,7 +18,7 @@ from mesh.extensions.archive.sqlite_file import connect, has_table, transaction
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.runtime.process_forks import keep
 
-PRUNE_ROWS = 5000  # in one transaction, for which other writers wait
+PRUNE_ROWS = 5000  # rows deleted in one transaction, for which other writers wait
 
 
 def path_of(url: Url) -> Path:
@@ -29,7 +29,7 @@ def path_of(url: Url) -> Path:
 
 
 class SqliteArchive:
-    """See ``Archive``. Several processes on one machine may write to the same file."""
+    """The SQLite driver. Several processes on one machine may write to the same file."""
 
     _db: sqlite3.Connection | None = None
     _inode = 0
@@ -75,7 +75,7 @@ class SqliteArchive:
         return self._db
 
     def _check_file(self, db: sqlite3.Connection) -> None:
-        """SQLite continues to write to a file that has lost its name. The error makes the node connect again."""
+        """Raise an error, and so force a reconnect, if the file was unlinked. SQLite would continue to write to it."""
         with suppress(FileNotFoundError):
             if self._path.stat().st_ino == self._inode:
                 return

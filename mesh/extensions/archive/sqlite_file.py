@@ -15,7 +15,7 @@ WAL_BYTES_MAX = 8 << 20  # bytes that stay allocated after a checkpoint
 
 
 def connect(path: Path | None) -> sqlite3.Connection:
-    """Without a path the database is in memory. Only its owner may read a new file: it has the values of tasks."""
+    """Open a database, in memory if there is no path. A new file is private to its owner, since it has task data."""
     is_new = path is not None and not path.exists()
     if path is not None and is_new:
         with suppress(FileExistsError):
@@ -51,5 +51,4 @@ def transaction(db: sqlite3.Connection) -> Iterator[None]:
 
 
 def has_table(db: sqlite3.Connection, name: str) -> bool:
-    """Whether that table exists."""
     return bool(db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (name,)).fetchall())

@@ -1,4 +1,4 @@
-"""Keeps the rows of private namespaces from those outside: mirrored keys, and what ended before it became private."""
+"""Hides archived rows of private namespaces from outsiders: mirrored keys, and history from when they were public."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The names that a node needs before it loads its archive: the requests between members, and the file."""
+"""The archive's request names, file name and stream framing, which a node needs before it imports the rest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The audit log of a node. ``chain`` has its format, and ``witness`` the rule by which other members check it."""
+"""A node's tamper-evident audit log. ``chain`` defines its format, and ``witness`` how other members check it."""
 
 from mesh.base.manifest import CommandEntry, Manifest
 

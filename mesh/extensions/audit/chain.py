@@ -1,6 +1,6 @@
 """The entries of an audit log, their hash chain, and its verification.
 
-The hash of an entry covers the hash before it and the *digest* of its content. So digests alone prove that one head
+The hash of an entry covers the hash before it and the digest of its content. So digests alone prove that one head
 continues another. Signatures name no mesh, so that they stay valid when its secret changes.
 """
 
@@ -22,7 +22,7 @@ Hash: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 Signature: TypeAlias = Annotated[str, Meta(pattern=r"^([0-9a-f]{128})?\Z")]
 
 BEGINNING = "0" * 64
-# The purposes of signatures. The end of a batch must not pass for the end of the log.
+# Domain separation: the signature of a batch must not pass for that of the log's head.
 BATCH = b"audit-batch"
 HEAD = b"audit-head"
 
@@ -72,7 +72,7 @@ def _require_unique(pairs: list[tuple[str, object]]) -> None:
 
 
 def read_entry(line: bytes | str) -> AuditEntry | None:
-    """None if ``line`` is not a valid entry."""
+    """Parse ``line``, or return None if it is not a valid entry."""
     try:
         json.loads(line, object_pairs_hook=_require_unique)  # a reader would see the first value, and this the last
         return _decode_entry(line)

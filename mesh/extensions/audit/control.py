@@ -17,7 +17,7 @@ OFF = "this node keeps no audit log: start it with --audit, or with NodeConfig(a
 
 
 class ReadLog(ControlStream, frozen=True, tag="audit.read"):
-    """Lists of JSON lines. The first line is the head, and the others are the entries.
+    """Stream the audit log as lists of JSON lines. The first line is the signed head, and the others are entries.
 
     It ends with ``NotSo`` if further entries wait for the disk.
     """
@@ -40,7 +40,7 @@ class ReadLog(ControlStream, frozen=True, tag="audit.read"):
 
 
 class CollectHeads(ControlRequest, frozen=True, tag="audit.heads"):
-    """What the members hold of the log of the node with the id ``of``, by default of this one."""
+    """Collect the log heads that members have witnessed for the node with the id ``of`` (default: this node)."""
 
     for_clients = True
     right = "admin"

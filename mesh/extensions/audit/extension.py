@@ -15,7 +15,7 @@ LAST_SHARE_S = 2.0  # how long a node that stops tries to reach its witnesses
 
 
 class AuditExtension(Extension):
-    """While the log is off, ``log`` is None, and nothing is observed or served."""
+    """Runs a node's audit log. While that is disabled, ``log`` is None, and nothing is observed or served."""
 
     control = ("mesh.extensions.audit.control",)
     log: AuditLog | None = None

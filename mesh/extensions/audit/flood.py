@@ -1,4 +1,4 @@
-"""Limits the entries that others can cause at will, so that they cannot push the rest out of the log."""
+"""Rate-limits the audit entries that others can trigger, so that a flood cannot evict the rest of the log."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ OF_EVENT_MAX = 200
 
 
 class FloodLimit:
-    """Each kind of event has its own limit, so strangers cannot hide what members were denied."""
+    """A rate limit for each kind of event, so that a flood from outsiders cannot hide the denials of members."""
 
     def __init__(self) -> None:
         self._counts = Counter[tuple[str, ...]]()
         self._until = 0.0
 
     def admits(self, now: float, event: str, source: str, detail: str) -> bool:
-        """Whether this gets an entry of its own."""
+        """Whether this event is within the rate limit, and so gets its own entry."""
         if now >= self._until:
             self._until = now + WINDOW_S
             self._counts.clear()

@@ -39,7 +39,7 @@ def read_state(raw: bytes | None) -> tuple[Head, int] | None:
 
 
 class AuditLog:
-    """``head`` covers only what is on disk, so a crash never looks like a shortened log."""
+    """The log writer. ``head`` covers only what is on disk, so a crash never looks like a truncated log."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -80,7 +80,7 @@ class AuditLog:
                 self._dedup_keys.append(dedup_key)
 
     def dedup_keys(self) -> set[bytes]:
-        """Those of all entries that have reached the disk, also of removed ones."""
+        """Return the deduplication keys of all entries that have reached the disk, including removed ones."""
         return {key.removeprefix(DEDUP) for key, _ in self._table.scan(DEDUP, DEDUP_END)}
 
     def _queue(self, event: str, fields: Fields) -> None:

@@ -1,4 +1,4 @@
-"""Decides which events of a node, and which statements of its mesh, become entries of the audit log."""
+"""Decides which events of a node, and which signed trust statements, become entries of the audit log."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class Recorder:
             self._log.omit(event, count)
 
     def _name(self, key: NodeId) -> str | None:
-        """The name in its invitation, which a member cannot choose."""
+        """Return a member's name from its invitation, which the member cannot choose."""
         invitee = self._context.rights.trust and self._context.rights.trust.invitee(key)
         return invitee.name if invitee else None
 
@@ -131,7 +131,7 @@ class Recorder:
 
 
 def _mark(signed: Signed) -> bytes:
-    """A member can replace its acceptance at will, so all versions of one share a deduplication key."""
+    """Return a deduplication key. A member can replace its acceptance at will, so all versions share one."""
     return signed.signer + it.key if isinstance(it := signed.statement, statements.Acceptance) else signed.id
 
 

@@ -1,4 +1,4 @@
-"""Shares the head of this node's log with a few neighbours, and holds theirs.
+"""Sends the signed head (latest hash) of this node's audit log to a few peers as witnesses, and stores their heads.
 
 Only a log that has grown is shared, and only over links that exist. So an idle mesh sends nothing for it.
 """
@@ -37,7 +37,7 @@ FAILURES = (MeshError, StorageFault, msgspec.MsgspecError)
 
 
 class Sharing:
-    """Both ends of the exchange."""
+    """Sends this node's head to its witnesses, and acts as a witness for other members."""
 
     def __init__(self, context: Context, log: AuditLog) -> None:
         self._context = context
@@ -70,7 +70,7 @@ class Sharing:
                 await asyncio.sleep(SHARE_S)
 
     async def share(self) -> bool:
-        """Bring the witnesses up to date. False: that is worth another try."""
+        """Send the current head to the witnesses. Returns False if that should be retried."""
         context = self._context
         shared: dict[NodeId, int] = {}
         has_failed = False
@@ -177,5 +177,5 @@ class Sharing:
             async with self._turn:
                 held = (await self._load()).get(request.body)
         except Closed:
-            return b""  # the asker counts this node as silent; None would say that it holds no head
+            return b""  # the requester counts this as no response; None would say that it holds no head
         return None if held is None else encode(held)

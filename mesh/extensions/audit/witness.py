@@ -1,7 +1,7 @@
-"""What a witness holds of another member's log, and when it accepts a new head.
+"""Detects rewritten audit logs. A witness is a member that stores the signed head (latest hash) of another's log.
 
-A new head needs a proof that it continues the one held. Without that rule a log could be truncated, and then grow
-beyond its former length. A head that was not continued is kept as evidence.
+A new head needs a consistency proof that it extends the stored one. Without that rule a log could be truncated, and
+then grow beyond its former length. A head that was not extended is kept as evidence.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Witnessed(Struct, frozen=True, array_like=True):
 
 
 def witness(held: Witnessed | None, proof: Proof) -> tuple[Witnessed, bool]:
-    """What to hold after ``proof``, and whether it shows that the log was altered."""
+    """Return the witness's new state after ``proof``, and whether the proof shows that the log was altered."""
     if held is None:
         return Witnessed(proof.head), False
     old = held.head

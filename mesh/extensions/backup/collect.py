@@ -1,4 +1,4 @@
-"""Collects the data of members through a running node. Those that are missing make the backup partial."""
+"""Fetches the members' data for a backup, through a running node. If a member is missing, the backup is partial."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.identity import NodeId
 
-COPY_S = 3600.0  # for a member to copy its directory
-BLOCK_S = 120.0  # for its next block
+COPY_S = 3600.0  # timeout for a member to copy its directory
+BLOCK_S = 120.0  # timeout for its next block
 ASK_S = 10.0
 TRIES = 3
-RETRY_S = 2.0  # for a link to open again
+RETRY_S = 2.0  # time for a link to open again
 OUTDATED = "it is refused as outdated, so upgrade it or back it up on its own machine"
 NO_BACKUPS = "it does not serve backups, so back it up on its own machine"
 
@@ -174,7 +174,7 @@ async def _emptied(context: Context, asked: Collection[NodeId]) -> set[str]:
 
 
 async def report_of(context: Context, member: NodeId) -> Report | None:
-    """None if the member does not answer, or does not know the request."""
+    """Fetch a member's report. Returns None if it does not respond, or does not know the request."""
     if member == context.id:
         return BackupExtension.of(context.node).report()
     try:

@@ -1,4 +1,4 @@
-"""The requests of commands. ``gossamer backup --all`` writes the file itself."""
+"""The requests with which commands fetch backup data from a node. ``gossamer backup --all`` writes the file itself."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from mesh.extensions.backup.extension import BackupExtension
 
 
 class BackUpAll(ControlStream, frozen=True, tag="backup"):
-    """The manifest, and then the blocks of its files.
+    """Stream a backup of all members: the manifest, and then the blocks of its files.
 
     A command that does not set ``accepts_partial`` would take a partial backup for a complete one.
     """

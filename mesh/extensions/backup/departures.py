@@ -1,4 +1,4 @@
-"""Which of the members that have left a backup may omit.
+"""Tracks the members that handed over all their data when they left, since a backup may omit those.
 
 Only the member that leaves knows whether its disk keeps something of its own, so it sends a note to the others. A note
 can be lost. The member then counts as missing, which is the safe side.
@@ -25,7 +25,7 @@ KEEPS_DATA = b"\0"
 
 
 class Departure(NamedTuple):
-    """``is_empty``: the member has handed over all that it had. ``incarnation``: of the run that sent this."""
+    """A leaving member's note. ``is_empty``: it has handed over all its data. ``incarnation``: when it sent this."""
 
     is_empty: bool
     incarnation: int
@@ -50,7 +50,7 @@ class Departures:
         return verdicts | dict.fromkeys(self._context.members.absences(), False)
 
     def announce(self) -> None:
-        """Call this after the hand-over."""
+        """Notify the other members whether this node leaves data behind. Call this after the hand-over."""
         context = self._context
         me = context.peers[context.id]
         others = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present and peer is not me]
@@ -88,5 +88,5 @@ class Departures:
 
 
 def _stays(peer: Peer) -> bool:
-    """Whether it could take data. If all members stop at once, none hands anything over."""
+    """Whether ``peer`` could take data. If all members stop at once, none hands anything over."""
     return peer.state == "alive" and peer.status != "stopping"

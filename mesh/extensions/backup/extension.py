@@ -32,8 +32,11 @@ log = escaping_logger("gossamer.backup")
 
 
 class Report(msgspec.Struct, frozen=True):
-    """What a member knows beside its data. ``departures``: by id, whether a backup may omit that absent member.
-    ``damaged_records``: in its latest copy."""
+    """The metadata that a member contributes to a backup.
+
+    ``departures``: by id, whether a backup may omit that absent member. ``damaged_records``: their number in its latest
+    copy.
+    """
 
     departures: dict[str, bool] = {}
     key_copies: list[KeyCopy] = []
@@ -41,8 +44,11 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class BackupExtension(Extension):
-    """The data includes the node's key and its private namespaces. So with invitations, the policy admits only the role
-    admin, which may read all namespaces anyway."""
+    """Serves this node's data directory to backups.
+
+    The data includes the node's key and its private namespaces. So with invitations, the policy admits only the role
+    admin, which may read all namespaces anyway.
+    """
 
     control = ("mesh.extensions.backup.control",)
 
@@ -127,7 +133,7 @@ class BackupExtension(Extension):
         self._damaged_records = damaged_records
 
     async def _serve(self, request: Request[None]) -> AsyncGenerator[Any, None]:
-        """A text is the reason for a failure."""
+        """Stream this node's data to another member. A string item is an error message."""
         try:
             self._require_consent()
             receiver = request.caller.name if request.caller else self.context.members.name_of(request.sender)

@@ -85,12 +85,11 @@ class Backup(msgspec.Struct, frozen=True):
 
     @property
     def size(self) -> int:
-        """The bytes of all members."""
         return sum(member.size for member in self.members)
 
 
 class _Format(msgspec.Struct):
-    """What the manifest of every later format must keep."""
+    """The manifest fields that every future backup format must keep."""
 
     format: int
 
@@ -111,7 +110,6 @@ class Stage:
 
 
 def now() -> datetime:
-    """The time for a manifest."""
     return datetime.now(UTC).replace(microsecond=0)
 
 
@@ -133,7 +131,7 @@ def explained(action: str) -> Iterator[None]:
 
 
 class _HashedOutput:
-    """It cannot seek, so ``zipfile`` writes each byte once."""
+    """A file wrapper that hashes what is written. It cannot seek, so ``zipfile`` writes each byte once."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -146,7 +144,7 @@ class _HashedOutput:
 
 
 class BackupWriter:
-    """Call ``begin``, ``write`` the files in the order of the manifest, ``finish``, and always ``close``.
+    """Writes a backup: call ``begin``, ``write`` the files in manifest order, ``finish``, and always ``close``.
 
     ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it. If members
     are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``. If ``path`` has a
@@ -179,7 +177,7 @@ class BackupWriter:
         self._expected = iter(_entries(backup).items())
 
     def write(self, block: bytes) -> None:
-        """A block belongs to one file."""
+        """Write the next block, which must not span two files."""
         if not self._left:
             self._entry.close()
             name, self._left = next(self._expected)
@@ -257,7 +255,6 @@ class BackupReader:
             raise self._damaged("its files do not match its manifest")
 
     def blocks(self, member: BackupMember, name: str) -> Iterator[bytes]:
-        """The content of one file."""
         try:
             with self._zip.open(f"{member.id}/{name}") as entry:
                 yield from iter(partial(entry.read, BLOCK_BYTES), b"")
@@ -296,13 +293,13 @@ class BackupReader:
 
 
 def is_valid(member: BackupMember) -> bool:
-    """Whether it has the files of a data directory, and no other. So no name can lead out of a directory."""
+    """Whether a member lists the files of a data directory, and no other. This also prevents path traversal."""
     names = {name for name in member.files if not NOTE.fullmatch(name)}
     return set(REQUIRED_FILES) <= names <= set(FILES) and min(member.files.values()) > 0
 
 
 def _members_in(path: Path) -> tuple[BackupMember, ...]:
-    """Those that the manifest lists, without a check of their data. Empty if ``path`` is not a backup."""
+    """Return the members in a backup's manifest, unverified, or none if ``path`` is not a backup."""
     try:
         with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
             return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup).members

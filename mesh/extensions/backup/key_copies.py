@@ -1,4 +1,4 @@
-"""The backups that have taken this node's key. The holder of such a file can act as this node."""
+"""Records which backups have copied this node's private key, since anyone with such a file can impersonate the node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class KeyCopy(msgspec.Struct, frozen=True):
 
 
 class KeyCopies:
-    """They stay on disk for as long as the key does."""
+    """The stored ``KeyCopy`` records, which stay on disk for as long as the key does."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -40,7 +40,7 @@ class KeyCopies:
         return [*self._by_name.values()]
 
     def record(self, taker: str) -> None:
-        """Call this before the data is copied, so that a restored node knows it too."""
+        """Record a backup. Call this before the data is copied, so that a restored node has the record too."""
         log.warning(
             "%s takes a backup of this node, with its private key. To refuse that, turn off serve_backups", taker
         )

@@ -114,7 +114,6 @@ def restore_backup(
 
 
 def unpack(reader: BackupReader, member: BackupMember, folder: Path, progress: Progress | None) -> None:
-    """Write the files of ``member`` into ``folder``."""
     stage = Stage(progress, "restoring", member.size)
     for name in member.files:
         with create_private(folder / name) as target:

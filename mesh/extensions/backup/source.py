@@ -1,4 +1,4 @@
-"""Reads the data directory of this running node, on a thread of its own."""
+"""Copies and streams the data directory of this running node for a backup, on a separate thread."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Large values, each stored on a few members under the hash of its content.
+"""Blobs: a content-addressed store for large values, each replicated on a few members.
 
-A space is held by every member. A blob is held by its *keepers*: the members with a disk that rank first in the
-rendezvous hash of its id.
+A space is replicated on every member. A blob is stored only by its keepers: the members with a disk that rank first in
+the rendezvous hash of its id.
 """
 
 from mesh.base.manifest import CommandEntry, Manifest

@@ -82,7 +82,7 @@ class Blobs:
     async def _wait_for_mesh(self) -> None:
         self._context.require_current(self._taken_for)
         await self._context.wait_for("required member")
-        self._context.require_current(self._taken_for)  # the mesh may have brought the news
+        self._context.require_current(self._taken_for)  # the namespace may have become private meanwhile
 
     # -- putting -----------------------------------------------------------------------------------------------------
 
@@ -119,7 +119,7 @@ class Blobs:
         return await self._send(source, name, copies, keep_ms)
 
     async def _put_staged(self, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
-        """The name is known only at the end, so the data is written to this node's disk first."""
+        """Spool the data to this node's disk and then upload it, since its hash is known only at the end."""
         staged = Staged(self._context, f"{next(self._staged)}/")
         name = Fingerprint()
         try:
@@ -206,7 +206,7 @@ class Blobs:
         return True
 
     async def _report_delete(self, member: NodeId, id: str) -> None:
-        """Otherwise ``member`` would read the blob from its cache as soon as the keepers are unreachable."""
+        """Invalidate the cache of ``member``, which would otherwise serve the blob while no keeper is reachable."""
         with suppress(MeshError):  # it learns of the delete at its next read that reaches a keeper
             await self._context.request(member, DELETED, id, timeout=PATIENCE_S)
 
@@ -304,7 +304,7 @@ def for_namespace(blobs: Blobs, namespace: str) -> Blobs:
 
 
 async def _open_output(path: str | os.PathLike[str]) -> OutputFile:
-    """A thread that waited for the reader of a FIFO could not be cancelled, so this polls."""
+    """Open the output file. This polls for the reader of a FIFO, since a waiting thread could not be cancelled."""
     while True:
         try:
             return OutputFile(path, wait=False)

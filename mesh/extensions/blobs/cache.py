@@ -1,4 +1,4 @@
-"""The blobs that a node has stored or read lately, in memory and on its disk, so that it can read them offline.
+"""An LRU cache of the blobs that a node has stored or read, in memory and on disk, so that it can read them offline.
 
 A name is the hash of the content, so the data of an entry is never stale. But the blob may have been deleted. So a
 reader asks the keepers first, and relies on the cache alone only if none of them answers.
@@ -52,7 +52,7 @@ class CachedBlob:
 
 
 class BlobCache:
-    """Holds at most ``blob_cache_bytes_max``. The blob that was not used for longest is dropped first.
+    """Holds at most ``blob_cache_bytes_max``. The least recently used blob is evicted first.
 
     After a restart, the order is that in which they were written. While the disk is almost full or fails, new blobs
     stay only in memory. No call raises because of the disk. ``copies`` returns the blobs that this node keeps.
@@ -67,9 +67,9 @@ class BlobCache:
         self._bytes_max = context.config.state.blob_cache_bytes_max
         self._entries: OrderedDict[str, CachedBlob] = OrderedDict()
         self._size = 0
-        self._coming: list[CachedBlob] = []  # they are being read, and have their space
+        self._coming: list[CachedBlob] = []  # downloads in progress, with reserved space
         self._reserved = 0
-        self._dropped: list[CachedBlob] = []  # they are still on disk
+        self._dropped: list[CachedBlob] = []  # evicted, but still on disk
         self._number = 0
         self._is_loaded = False
         self._turn = asyncio.Lock()  # for the disk, so that a removal and a write of one blob do not mix
@@ -139,7 +139,7 @@ class BlobCache:
             await self._save()
 
     async def take_over(self, id: str) -> None:
-        """This node is about to remove the copy that it keeps, so store the parts of a blob that relies on that."""
+        """Cache the parts of a blob whose entry relies on this node's own copy, before that copy is removed."""
         await self._load()
         entry = self._entries.get(id)
         if entry is not None and not entry.has_stored_parts:
@@ -148,7 +148,7 @@ class BlobCache:
                 await self._save(entry, may_rely_on_copy=False)
 
     def _release(self, entry: CachedBlob) -> bool:
-        """Whether it still had its space."""
+        """Release an entry's reserved space, and return whether it still had any."""
         if entry not in self._coming:
             return False
         self._coming.remove(entry)
@@ -218,7 +218,7 @@ class BlobCache:
         return is_complete(await copies.header(id)) and id not in copies.damaged
 
     def _keys(self, entry: CachedBlob) -> list[str]:
-        """Those of its parts."""
+        """Return the storage keys of a blob's parts."""
         return [f"{self._parts}{entry.id}/{index}" for index in range(entry.part_count)]
 
     async def _save(self, entry: CachedBlob | None = None, *, may_rely_on_copy: bool = True) -> None:

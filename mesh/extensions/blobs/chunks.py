@@ -18,14 +18,13 @@ PREFIX = "blob-"
 
 
 class Fingerprint:
-    """The name of data: a hash of all its bytes."""
+    """The content hash that names a blob, computed incrementally."""
 
     def __init__(self) -> None:
         self._hash = blake2b(digest_size=HASH_BYTES, person=b"gossamer blob")
         self.size = 0
 
     def add(self, data: bytes) -> None:
-        """Add the next bytes to the hash."""
         self._hash.update(data)
         self.size += len(data)
 
@@ -39,7 +38,6 @@ class Fingerprint:
 
 
 def is_name(text: str) -> bool:
-    """Whether ``text`` is a valid name of a blob."""
     rest = text.removeprefix(PREFIX)
     return rest != text and len(rest) == HASH_BYTES * 8 // 5 and rest.isascii() and rest.isalnum() and rest.islower()
 

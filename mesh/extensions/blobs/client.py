@@ -16,7 +16,7 @@ from mesh.transport.offload import offloaded
 
 
 class RemoteBlobs(Blobs):
-    """If its member fails, a transfer continues at another one; an iterator or a file object is not sent again."""
+    """A client's blobs. A transfer fails over to another member, unless its source is an iterator or a file object."""
 
     def __init__(self, connection: Callable[[], Connection], namespace: str = "default") -> None:
         self._connection = connection

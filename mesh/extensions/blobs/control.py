@@ -1,4 +1,4 @@
-"""The control requests about blobs."""
+"""The requests with which commands and clients store, read, list and delete blobs through a node."""
 
 from __future__ import annotations
 

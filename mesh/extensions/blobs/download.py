@@ -18,7 +18,7 @@ from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable
 from mesh.transport.identity import NodeId
 from mesh.transport.tasks import start_later
 
-AHEAD = 8  # parts of at most 160 KiB
+AHEAD = 8  # parts to read ahead, each of at most 160 KiB
 
 
 class Download:

@@ -1,4 +1,4 @@
-"""The extension for blobs."""
+"""Attaches the blob store to a node: its request handlers, its local shard and its cache."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class BlobsExtension(Extension):
     async def _answer(self, request: Request[bytes]) -> bytes:
         with suppress(Closed):
             return await self.shard.answer(request)
-        return b""  # this node ends, as the asker sees soon
+        return b""  # this node is stopping, which the requester soon detects
 
     @property
     def has_data(self) -> bool:

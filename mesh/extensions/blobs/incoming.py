@@ -1,4 +1,4 @@
-"""The copies that a keeper is receiving. One member sends each, and its space is reserved."""
+"""Tracks the blob copies that this node is receiving, so that each has one sender and reserved disk space."""
 
 from __future__ import annotations
 
@@ -18,23 +18,20 @@ class Incoming:
         self._bytes = 0
 
     def expect(self, id: str, sender: NodeId, size: int) -> None:
-        """Note that ``sender`` is about to send ``size`` more bytes."""
         self.end(id)
         self._copies[id] = sender, max(0, size), asyncio.get_running_loop().time() + EXPECTED_S
         self._bytes += max(0, size)
         self._expire()
 
     def advance(self, id: str, sender: NodeId, size: int) -> None:
-        """Note that ``size`` bytes have arrived."""
         self.expect(id, sender, self._left(id) - size)
 
     def end(self, id: str) -> None:
-        """Note that nothing more follows."""
         self._bytes -= self._left(id)
         self._copies.pop(id, None)
 
     def sender(self, id: str) -> NodeId | None:
-        """The member that sends it, if any does."""
+        """Return the member that is sending this copy, if any."""
         self._expire()
         return self._copies[id][0] if id in self._copies else None
 

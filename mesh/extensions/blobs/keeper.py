@@ -1,4 +1,4 @@
-"""Answers the requests to a keeper: uploads, capacity, tombstones, and copies with damaged parts."""
+"""The server side of the blob store: handles reads, uploads, capacity checks, tombstones and damaged copies."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ class Keeper:
         return Answer(MISSING, is_damaged=id in self._store.damaged)
 
     async def _wait_for_earlier_parts(self, new: Append) -> None:
-        """Each part is a request of its own, and handlers need not begin in the order of their requests."""
+        """Wait for overtaken parts. Each part is a separate request, and handlers may start out of order."""
         deadline = asyncio.get_running_loop().time() + REORDER_S
         with suppress(TimeoutError, StorageFault):  # the answer reports either
             while (header := await self._store.header(new.id)) is not None and _is_early(new, header):
@@ -380,7 +380,7 @@ class Keeper:
         return Answer(DONE, mine.chain, copy(mine))
 
     async def _store_tombstone(self, more: Extend, mine: Header | None) -> Answer:
-        """Replace the copy by the tombstone, unless it is of a later put: that only notes the delete."""
+        """Replace the copy with the tombstone. A copy from a later put stays, and only records the delete."""
         theirs = more.header
         now = self._clock()
         if mine is None or theirs.epoch > mine.epoch:

@@ -1,4 +1,4 @@
-"""Lists what the members store. Each streams its headers, and the best copy of each id counts."""
+"""Lists the blobs of all members. Each member streams its headers, and the highest-ranking copy of each id is used."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LIST_BYTES = 64 << 10  # size of headers in one page
 
 
 async def pages(headers: AsyncIterable[Header]) -> AsyncIterator[bytes]:
-    """The answer of one member."""
+    """Yield this node's blob headers in pages."""
     page: list[Header] = []
     size = 0
     async for header in headers:

@@ -1,4 +1,4 @@
-"""The rules of a blob's log: which writes a keeper accepts.
+"""Conflict resolution for blobs: ranks the copies and tombstones of a blob, each stored as a hash-chained log.
 
 An entry belongs to the epoch that wrote it. Copies can differ after a partition in which both sides wrote. One of them
 then wins as a whole: a closed one first, then the one whose last entry has the higher epoch, then the longer one. This
@@ -9,7 +9,7 @@ A blob is a record of an empty entry and its parts. Its id is the hash of its da
 good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
 removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun.
 
-A put that replaces a tombstone carries the delete on, in the ``head`` of its copies. Copies from before the delete add
+A put that replaces a tombstone records that delete in the ``head`` of its copies. Copies from before the delete add
 nothing to them, and they become the tombstone again when they expire.
 """
 
@@ -48,12 +48,12 @@ FIRST = chained(b"", UNOWNED, [b""])[0]  # the entry that begins a blob
 
 
 def is_complete(header: Header | None) -> bool:
-    """Whether it is a blob whose upload has finished."""
+    """Whether the header is that of a blob whose upload has finished."""
     return header is not None and header.kind == BLOB and header.closed_ms > 0
 
 
 def is_tombstone(copy: Header | Version | None) -> bool:
-    """Whether it stands for a deleted blob."""
+    """Whether the header is that of a deleted blob."""
     return copy is not None and not copy.closed_ms and copy.until_ms > 0
 
 

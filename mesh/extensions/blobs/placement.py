@@ -1,4 +1,4 @@
-"""Chooses the keepers of a blob among the online members.
+"""Replica placement: chooses the members that store a blob (its keepers) among those that are online.
 
 Rendezvous hashing places the copies, so repair and hand-over need no agreement.
 """
@@ -64,7 +64,7 @@ class Placement:
 
     @property
     def pool(self) -> dict[NodeId, Peer]:
-        """The members whose copies count: the eligible ones, and of these those that stay if any does."""
+        """The members whose copies count: the eligible ones, without those that are stopping unless all are."""
         self._refresh()
         return self._pool
 
@@ -77,7 +77,7 @@ class Placement:
         A member that left gracefully has handed its copies over, but not to members without a disk.
         """
         context = self._context
-        # A present disk that may keep no blobs has taken none from those that left.
+        # An online member that may not store blobs has received none from those that left.
         peers = [peer for peer in context.peers.values() if peer.state != "alive" or context.rights.may_keep(peer.id)]
         away = [peer.id for peer in placement.away(peers)] + context.members.unheard_keepers()
         away = [*dict.fromkeys(away + context.members.missed_keepers())]

@@ -1,7 +1,7 @@
-"""The blobs that this node stores for the mesh, on disk, and open ones also in memory.
+"""The on-disk store for this node's blob copies. Each is a record, which is open until its upload is complete.
 
-A change is in memory at once and on disk soon after. Its answer is sent only then. All changes that are made during one
-commit go into the next.
+Open records are also in memory. A change is visible at once, and is acknowledged when it is on disk. All changes that
+are made during one commit go into the next.
 
     o/ID, c/ID     an open, a closed record: its header, and its entries while they are few and small
     e/ID/SEQ       an entry of a larger one
@@ -127,7 +127,6 @@ class RecordStore:
     # -- damage ------------------------------------------------------------------------------------------------------
 
     def report_damage(self, id: str) -> None:
-        """Note that a part of the record cannot be read."""
         if id not in self.damaged:
             log.warning("the copy of %r on this disk is damaged; it is repaired from other members", id)
             self.damaged.add(id)
@@ -153,7 +152,6 @@ class RecordStore:
     # -- reading -----------------------------------------------------------------------------------------------------
 
     def open(self) -> Iterator[Header]:
-        """Return the records that are not closed."""
         return iter([*self._open.values()])
 
     async def headers(self) -> AsyncIterator[Header]:
@@ -171,7 +169,7 @@ class RecordStore:
         return header
 
     def _correct(self, header: Header) -> bool:
-        """Give a closed record the time that a step of the clock has taken from it. Return whether there was any."""
+        """Extend a closed record's expiry by the time that a clock jump has skipped. Returns whether it changed."""
         if not header.closed_ms or header.until_ms == FOREVER_MS:
             return False
         skipped_ms = self._clock.skipped_ms(header.closed_ms)
@@ -282,7 +280,6 @@ class RecordStore:
             self.buffer.set(_key(id, seq), encode(line))
 
     def remove(self, header: Header) -> None:
-        """Remove a record."""
         id = header.id
         if (self._small.pop(id, None) or self._small_read.pop(id, None)) is None:
             for seq in range(1, header.seq + 1):
@@ -300,7 +297,7 @@ class RecordStore:
             self._on_tombstone()
 
     def expire_tombstone(self, header: Header) -> None:
-        """Remove a tombstone whose time is over, unless a step of the clock has taken that time."""
+        """Remove an expired tombstone, unless it expired only because the clock jumped."""
         skipped_ms = self._clock.skipped_ms(header.until_ms - TOMBSTONE_MS)
         if skipped_ms:
             header.until_ms += skipped_ms

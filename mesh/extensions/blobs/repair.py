@@ -1,8 +1,9 @@
-"""Sends this node's copies to the members that should have them, and removes those that are surplus.
+"""Anti-entropy for blobs: sends this node's copies to the members that should have them, and removes surplus ones.
 
-A record belongs on the first members in its order that have it or can store it. Each node that holds a copy offers it
-to them, and skips a member without free space. It removes its own copy only if those have confirmed theirs, and one of
-them has a better rank. Ranks are the same on all nodes, so no two nodes rely on each other, and the last copy stays.
+A record belongs on the first members in its rendezvous order that have it or can store it. Each node that holds a copy
+offers it to them, and skips a member without free space. It removes its own copy only if those have confirmed theirs,
+and one of them has a better rank. Ranks are the same on all nodes, so no two nodes rely on each other, and the last
+copy stays.
 """
 
 from __future__ import annotations
@@ -67,8 +68,8 @@ class Walk:
     header: Header
     members: list[NodeId]
     wanted: int
-    held: int = 0  # by other members
-    is_outranked: bool = False  # by one of those
+    held: int = 0  # copies that other members hold
+    is_outranked: bool = False  # one of those members has a better rank
     taken: int = 0  # of the wanted copies: by those members, by this node, and by members whose outcome is open
 
 
@@ -119,7 +120,7 @@ class Repair:
             if mine is None:
                 return Outcome.PENDING
             if theirs is not None and _is_obsolete(mine, theirs):
-                if is_tombstone(mine) and last_delete(mine) > last_delete(theirs):  # that copy has to carry it on
+                if is_tombstone(mine) and last_delete(mine) > last_delete(theirs):  # that copy must record the delete
                     answer = await self._batcher.ask(member, Extend(mine, 0, b"", [FIRST], self._context.now_ms()))
                     if not isinstance(answer, Answer) or answer.code != DONE:
                         break
@@ -240,7 +241,7 @@ class Repair:
         return header.closed_ms > 0 and header.until_ms <= self._context.now_ms()
 
     def _awaits_repair(self, header: Header) -> bool:
-        """A member that wanted this copy would wait for it in vain, and ask no other."""
+        """Whether this copy needs repair first. A member that accepted its offer would wait, and ask no other."""
         return is_complete(header) and header.id in self._store.damaged
 
     # -- while the node runs -----------------------------------------------------------------------------------------
@@ -262,7 +263,6 @@ class Repair:
                 return
 
     def sweep_soon(self) -> None:
-        """Sweep soon."""
         self._due = 0.0
 
     def _is_keeper(self, header: Header) -> bool:
@@ -372,7 +372,7 @@ def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
 
 
 def _copies(header: Header) -> int:
-    """A reader asks the first ``COPIES`` members, whatever the number of a blob's copies: they have its tombstone."""
+    """Return the number of copies wanted. Tombstones go to the first ``COPIES`` members, which every reader asks."""
     return COPIES if is_tombstone(header) else header.copies
 
 

@@ -1,4 +1,4 @@
-"""The rights that this extension checks in a mesh by invitation."""
+"""The permission to store and delete blobs, which is checked in an invitation-only mesh."""
 
 from mesh.trust.policy import Need
 

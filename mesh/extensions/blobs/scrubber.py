@@ -18,12 +18,12 @@ from mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Lin
 from mesh.transport.backoff import Backoff
 from mesh.transport.upkeep import Upkeep
 
-SCRUB_AFTER_S = 60.0  # from the start
-SCRUB_EVERY_S = 6 * 3600.0  # from the end of the last one
+SCRUB_AFTER_S = 60.0  # delay from the node's start to the first scrub
+SCRUB_EVERY_S = 6 * 3600.0  # delay from the end of one scrub to the next
 SCRUB_BYTES_PER_S = 1 << 20  # 4 GiB take 70 minutes
 SCRUB_BYTES_MIN = 4096  # the least that a part counts for: one disk page
 RETRY_S = (2.0, 3600.0)  # while no reachable member can supply a damaged part; the pause doubles
-SETTLED_S = 0.2  # before a repair: members often arrive together
+SETTLED_S = 0.2  # delay before a repair: members often arrive together
 
 log = logging.getLogger("gossamer.keepers")
 

@@ -1,4 +1,4 @@
-"""One node's share of all blobs: it stores and repairs them, and queries other members."""
+"""The part of the blob store that runs on one node: stores and repairs its copies, and queries other members."""
 
 from __future__ import annotations
 
@@ -65,7 +65,6 @@ class Shard:
         self._upkeep = context.spawn(self._run(), "kept blobs")
 
     def close(self) -> None:
-        """Cancel the background tasks."""
         self.placement.end()
         self._writing.cancel()
         self._upkeep.cancel()
@@ -98,7 +97,6 @@ class Shard:
         return False
 
     async def answer(self, batch: Request[bytes]) -> bytes:
-        """Answer the requests of another node."""
         requests = decode_requests(batch.body)
         if not all(isinstance(each, Read) for each in requests):
             self.context.rights.require(WRITE_BLOBS, batch.sender)

@@ -71,7 +71,6 @@ class Staged(Source):
         self._count = 0
 
     async def add(self, part: bytes) -> None:
-        """Append the next part."""
         await self._store.put(f"{self._prefix}{self._count}", part)
         self._count += 1
 
@@ -80,7 +79,6 @@ class Staged(Source):
             yield await self._store.get(f"{self._prefix}{at}")
 
     async def clear(self) -> None:
-        """Remove all parts."""
         await self._store.update({}, [f"{self._prefix}{at}" for at in range(self._count)])
 
 
@@ -116,7 +114,7 @@ async def _read_file(file: Readable) -> AsyncGenerator[bytes, None]:
 
 
 async def _position(file: Any) -> int:
-    """0 if the file has none, as a pipe does."""
+    """Return the file position, or 0 if there is none, as for a pipe."""
     with suppress(AttributeError, OSError, ValueError):
         return int(await threads.call(getattr(file, "file", file).tell, (), {}))  # an upload wraps its file
     return 0
@@ -124,7 +122,7 @@ async def _position(file: Any) -> int:
 
 async def _read_iterator(items: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
     def take() -> bytes:
-        """Small items are gathered, since each call of a thread takes time."""
+        """Read several small items at once, since each switch to a thread takes time."""
         held = bytearray()
         for each in items:
             held += _checked(each)

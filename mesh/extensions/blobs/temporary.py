@@ -1,4 +1,4 @@
-"""Writes data to a path: through a temporary file that replaces an ordinary file, and directly to anything else."""
+"""Writes a downloaded blob to a path. A regular file is replaced atomically; a pipe or device is written directly."""
 
 from __future__ import annotations
 

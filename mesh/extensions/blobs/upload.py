@@ -1,4 +1,4 @@
-"""Writes a blob to the first members in its order that have enough free space."""
+"""Uploads a blob to the first members in its rendezvous hash order that have enough free space."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ class Upload:
             await self._remove_tombstones(found)
 
     async def _remove_tombstones(self, found: Lookup) -> None:
-        """While the keepers are offline, a reader would conclude from these tombstones that the blob is deleted."""
+        """Remove old tombstones, which would make the blob look deleted while its keepers are offline."""
         members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._stored]
         if members:
             header = self._header()
@@ -247,7 +247,7 @@ class Upload:
         return targets
 
     async def _append_again(self, targets: list[NodeId], request: Append) -> dict[NodeId, Answer]:
-        """A slow target is asked again while it is a member, which costs less than to send it all again."""
+        """Retry a part at a slow target while it is a member, which costs less than resending the whole blob."""
         answers: dict[NodeId, Answer] = {}
         for pause in (0.0, *PAUSES_S):
             if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):

@@ -70,7 +70,7 @@ class Windows:
             del self._windows[member]
 
     async def _request(self, member: NodeId, window: _Window, request: KeeperRequest, position: int) -> Outcome:
-        """``position`` counts the parts in flight, including this one."""
+        """Send one request. ``position`` counts the parts in flight, including this one."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         answer = await self._ask(member, request)

@@ -1,4 +1,4 @@
-"""The messages to keepers and their answers, and the format of a blob on disk: a record with its parts as entries.
+"""The wire and disk format of blobs. A blob is stored as a record: a header, and a log with its parts as entries.
 
 Bodies stay as the writer encoded them: a keeper hashes and stores them, and only a reader decodes them.
 
@@ -49,7 +49,7 @@ class Header(Struct, array_like=True, gc=False):
 
 
 class Line(Struct, array_like=True, frozen=True, gc=False):
-    """An entry, and the chain up to it."""
+    """A log entry, and the chain hash up to it."""
 
     epoch: Epoch
     body: Body

@@ -1,4 +1,4 @@
-"""Converts between the plain bodies of a broker and the values of the mesh."""
+"""Converts between the message bodies of a broker and the arguments and values of the mesh."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def fields_header(body: bytes | dict[bytes, bytes]) -> dict[str, str]:
 
 
 class Shape:
-    """What a function takes, as far as its JSON schema shows. An empty schema allows everything.
+    """The argument types of a function, according to its JSON schema. An empty schema allows everything.
 
     ``kinds`` has the JSON types, with "bytes" as one more.
     """
@@ -101,7 +101,7 @@ class Shape:
         return cls((each, each) for each in schemas)
 
     def field(self, name: str) -> Shape:
-        """What one field of an object takes."""
+        """Return the shape of one field of an object."""
         if name not in self._fields and name in self._parts:
             self._fields[name] = Shape(self._parts[name])
         return self._fields.get(name, ANYTHING)
@@ -132,7 +132,7 @@ class Shape:
         return all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options)
 
     def item(self) -> Shape:
-        """What each item of the only parameter takes, which is a list."""
+        """Return the shape of the items of the only parameter, which is a list."""
         lists = (self.only_parameter() or ANYTHING)._options
         return Shape((each.get("items"), root) for each, root in lists if "array" in _kinds(each))
 
@@ -204,7 +204,7 @@ def _for_object_parameter(record: Record, shape: Shape, name: str) -> Any:
 
 
 def _restore_fields(letter: Record) -> Record:
-    """A dead letter as the entry that it was. One that was edited into other JSON stays as it is."""
+    """Convert a dead letter back to its original fields. One that was edited into other JSON stays as it is."""
     try:
         binary = msgspec.json.decode(letter.headers[FIELDS], type=set[str])
         texts = msgspec.json.decode(as_bytes(letter.body), type=dict[str, str])
@@ -227,7 +227,7 @@ def _as_utf8(raw: bytes, content_type: str) -> bytes:
 
 
 def _as_it_is(record: Record, shape: Shape, only: Shape | None) -> Any:
-    """For a function that takes only text or bytes. An object that names its parameter is still its arguments."""
+    """Decode a body for a function of only text or bytes. An object that names its parameter is still unpacked."""
     body = record.body
     if isinstance(body, bytes) and "bytes" not in (only or shape).kinds:
         body = _as_utf8(body, record.headers.get(CONTENT_TYPE, ""))
@@ -255,7 +255,7 @@ def _of_bytes(raw: bytes, content_type: str) -> Any:
 
 
 def _of_fields(fields: dict[bytes, bytes], shape: Shape) -> dict[str, Any]:
-    """A field is text, unless its parameter takes none."""
+    """Decode named fields. Each stays a string, unless its parameter accepts no string."""
     value = {}
     for key, raw in fields.items():
         try:

@@ -1,4 +1,4 @@
-"""What the mesh remembers for drivers whose server does not, such as the position in a RabbitMQ stream."""
+"""Stores consumer positions in the mesh for brokers that do not track them, such as offsets in a RabbitMQ stream."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Bookmarks(MutableMapping[str, Any]):
         self._unshared: dict[str, Any] = {}  # what this node could not write; it serves until the route ends
 
     async def open(self) -> Self:
-        """Wait until this node has what the other members remember."""
+        """Wait until this node has received the other members' bookmarks."""
         await self._context.wait_for("first member")
         await self._context.catch_up(SPACE)
         return self

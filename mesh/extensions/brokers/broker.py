@@ -1,4 +1,4 @@
-"""``Broker``: what a route needs of a queue, stream, topic or channel of a message broker."""
+"""``Broker``: the driver interface to a queue, stream, topic or channel of a message broker."""
 
 from __future__ import annotations
 

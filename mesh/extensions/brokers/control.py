@@ -1,4 +1,4 @@
-"""The control requests about routes."""
+"""The requests with which commands list broker routes and dismiss stopped ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Repeats the delivery of records until the target has them, or until they are known to be at fault."""
+"""Retries the delivery of broker messages until the target accepts them, or they prove to be poison messages."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from mesh.extensions.brokers.flow import Flow
 from mesh.extensions.brokers.targets import Publication, Target
 from mesh.transport.backoff import Backoff
 
-WAIT_MIN_S = 0.05  # before the mesh is asked again; doubled each time
+WAIT_MIN_S = 0.05  # delay before a retry while the mesh is unavailable; doubled each time
 WAIT_MAX_S = 1.0
-RETRY_MIN_S = 0.25  # before a function that has failed is called again; doubled each time
+RETRY_MIN_S = 0.25  # delay before a function that has failed is called again; doubled each time
 RETRY_MAX_S = 10.0
 REPORT_AFTER_S = 3.0  # a shorter wait is usual, for example after a start
 ALONE_AFTER_LOSSES = 2  # one lost worker is usual
 
 
 class Delivery:
-    """The attempts of one route."""
+    """The retry loop of one inbound route."""
 
     def __init__(self, flow: Flow, target: Target) -> None:
         self.target = target
@@ -36,7 +36,7 @@ class Delivery:
     async def deliver(
         self, records: Sequence[Record], is_assigned: Callable[[Record], bool]
     ) -> Sequence[Publication] | None:
-        """Returns None if the route stops first, or loses the partition. Raises ``Unusable``."""
+        """Deliver with retries. Returns None if the route stops or loses the partition first. Raises ``Unusable``."""
         flow = self._flow
         began = flow.context.clock()
         rng = flow.context.rng("backoff")
@@ -87,7 +87,7 @@ class Delivery:
     async def _attempt(
         self, records: Sequence[Record], is_assigned: Callable[[Record], bool], is_alone: bool
     ) -> Sequence[Publication] | None:
-        """A worker that ends fails all its calls. Only an attempt that ``is_alone`` shows which was at fault."""
+        """Try once. A crashing worker fails all its calls, so only an attempt that ``is_alone`` shows the culprit."""
         async with self._turn:
             if is_alone:
                 await wait_until(lambda: not self._running, self._idle)

@@ -1,4 +1,4 @@
-"""Reads and checks the two ends of a route. This does no I/O."""
+"""Parses and validates a route's source and target: one is in a broker, and one in the mesh. This does no I/O."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DRIVERS = Drivers[Broker](
         "redis": "mesh.extensions.brokers.redis:create[redis]",
     },
 )
-PLACE_OPTIONS = ("stream", "channel", "queue", "exchange")  # they name the place in a server
+PLACE_OPTIONS = ("stream", "channel", "queue", "exchange")  # they select the queue, stream or channel on a server
 BATCH_MAX = 10_000
 PARALLEL_MAX = 1000
 TASKS_PARALLEL = 64  # enough for the keepers to commit them in groups
@@ -71,7 +71,7 @@ class BrokerEnd:
 
     @property
     def mark(self) -> str:
-        """The same for the URLs by which it is read and written, whether or not they spell out the defaults."""
+        """Its id in the ``via`` header: equal for its read and write URLs, with or without explicit defaults."""
         url = self.url
         usual = _USUAL_PORTS.get(url.scheme, ())
         hosts = {(_LOOPBACK.get(host, host), None if port in usual else port) for host, port in url.hosts}
@@ -89,8 +89,11 @@ class BrokerEnd:
 
 @dataclass(frozen=True, slots=True)
 class Ends:
-    """``is_inbound``: messages go from the broker into the mesh. ``rejected``: where dead letters go, unless the
-    route ``rejects_at_source``."""
+    """The source and the target of a route.
+
+    ``is_inbound``: messages go from the broker into the mesh. ``rejected``: where dead letters go, unless the route
+    ``rejects_at_source``.
+    """
 
     broker: BrokerEnd
     mesh: MeshEnd
@@ -100,7 +103,7 @@ class Ends:
 
     @classmethod
     def parse(cls, source: str | Broker, target: str | Broker, rejected: str | Broker | None = None) -> Ends:
-        """Raises ``ValueError``, which may be ``InvalidUrl``, and ``MissingExtra``."""
+        """Parse both ends of a route. Raises ``ValueError``, which may be ``InvalidUrl``, and ``MissingExtra``."""
         is_inbound = _is_broker(source, "source")
         if is_inbound == _is_broker(target, "target"):
             raise ValueError(

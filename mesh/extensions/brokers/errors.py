@@ -1,4 +1,4 @@
-"""The errors of routes."""
+"""The errors of routes between a message broker and the mesh."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class RouteStopped(MeshError):
 
 
 class Unusable(Exception):
-    """The fault is in one of the messages. ``may_pass``: another attempt could succeed."""
+    """One of the messages caused the failure. ``may_pass``: the failure may be transient, so a retry could succeed."""
 
     def __init__(self, reason: object, *, may_pass: bool = False) -> None:
         super().__init__(str(reason))
@@ -50,7 +50,7 @@ class NotNow(MeshError):
 
 
 class WorkerLost(Exception):
-    """A node has ended or fallen silent during a call. ``worker`` is different for each node, and each run of it."""
+    """A node has stopped or become unreachable during a call. ``worker`` identifies the node and its incarnation."""
 
     def __init__(self, reason: object, worker: Hashable) -> None:
         super().__init__(str(reason))

@@ -1,4 +1,4 @@
-"""The extension for the routes of a node."""
+"""Implements ``node.bridge``: starts, reports and stops a node's routes between message brokers and the mesh."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ DISMISS = Need(None, "dismiss routes")
 
 
 class BridgesExtension(Extension):
-    """It drains before the extensions that its routes deliver to. Routes do not start again with the node."""
+    """Runs routes, and drains before the extensions that they deliver to. Routes do not restart with the node."""
 
     control = ("mesh.extensions.brokers.control",)
 

@@ -1,4 +1,4 @@
-"""What routes of both directions share: counts, reports, dead letters, and whether this node is the one to run it."""
+"""The base of inbound and outbound broker routes: counters, events, dead letters, and the choice of the active node."""
 
 from __future__ import annotations
 
@@ -70,17 +70,16 @@ class Flow(ABC):
 
     @abstractmethod
     def loops(self) -> list[Callable[[], Awaitable[None]]]:
-        """What forwards the messages. The route runs each in a task, and cancels them after ``drain``."""
+        """Return the forwarding loops. The route runs each in a task, and cancels them after ``drain``."""
 
     @abstractmethod
     async def drain(self) -> None:
-        """``stopping`` is set: return when the messages that are under way have arrived."""
+        """Wait until the messages in flight have arrived. ``stopping`` is already set."""
 
     async def close(self) -> None:
         await asyncio.gather(*(each.aclose() for each in (self.broker, self._dead_letters) if each))
 
     def fail(self, reason: str, remedy: str) -> None:
-        """Stop the route."""
         self.error = self.error or RouteStopped(self.name, _line(reason), remedy)
         self.stopping.set()
 
@@ -90,11 +89,11 @@ class Flow(ABC):
     # -- one node of several -----------------------------------------------------------------------------------------
 
     async def enter(self) -> None:
-        """Join the nodes that have this route. It is for a source of which each of them gets all messages."""
+        """Become a candidate for the route's active node, for a source that delivers each message to all nodes."""
         await self._table.enter(self.name)
 
     def is_first(self) -> bool:
-        """Whether this node forwards such messages now."""
+        """Whether this node is the active one, which forwards the messages of such a source."""
         if (now := self.context.clock()) >= self._first_until:
             was = self._is_first
             self._is_first = self._table.is_first(self.name)
@@ -106,7 +105,7 @@ class Flow(ABC):
     # -- reports -----------------------------------------------------------------------------------------------------
 
     def set_waiting(self, reason: str) -> None:
-        """The mesh takes nothing for this reason; "" when it does again."""
+        """Record why the mesh accepts no messages, or "" when it accepts them again."""
         was = self.waiting_for
         self.waiting_for = _line(reason)
         if bool(was) != bool(reason):
@@ -120,7 +119,7 @@ class Flow(ABC):
         return self.waiting_for, ""
 
     def show(self) -> None:
-        """Let the other members see that. A reason that keeps changing is written once."""
+        """Publish the route's problem to the other members. A reason that keeps changing is written once."""
         problem, remedy = self.problem()
         if (shown := (bool(problem), remedy)) != self._shown:
             self._shown = shown

@@ -1,4 +1,4 @@
-"""A route from a broker into the mesh. It reads ahead within a window, and acknowledges what the target holds."""
+"""Consumes broker messages into the mesh. It prefetches within a window, and acknowledges them after delivery."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class _Job:
 
 @dataclass(slots=True)
 class _Partition:
-    """``jobs``: those that are not acknowledged, the oldest first."""
+    """The state of one broker partition. ``jobs`` are the unacknowledged ones, the oldest first."""
 
     waiting: list[Record] = field(default_factory=list)
     jobs: deque[_Job] = field(default_factory=deque)
@@ -122,7 +122,7 @@ class _Partition:
 
 
 class _Session:
-    """The records of one connection. Those that are not acknowledged when it ends are the broker's again."""
+    """The records of one connection. The broker redelivers those that are unacknowledged when it ends."""
 
     def __init__(self, flow: Inbound, broker: Broker) -> None:
         self._flow = flow
@@ -144,14 +144,14 @@ class _Session:
         self._changed = asyncio.Event()
 
     def _choose_deliveries_max(self) -> float:
-        """A record with more deliveries becomes a dead letter at once. Without a place for that, it is tried again."""
+        """Return the delivery count above which a record is dead-lettered. Without such a target, it is retried."""
         if self._flow.ends.rejected is None and not self._rejects_at_source:
             return inf
         own_limit = max(DELIVERIES_MAX, self._end.retries + 1) if self._end.kind == "call" else inf
         return min(own_limit, self._broker.returns_max or inf)
 
     async def run(self) -> None:
-        """Raises what the driver raises."""
+        """Receive and deliver records. The driver's errors propagate."""
         loops = [asyncio.create_task(each) for each in (self._receive(), self._acknowledge(), self._measure_lag())]
         try:
             done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
@@ -219,7 +219,7 @@ class _Session:
         return self._flow.joined.is_set() and not self._flow.stopping.is_set() and not self._waits_for_target()
 
     def _waits_for_target(self) -> bool:
-        """Records that wait here return at each restart or timeout, so they stay in a broker that limits returns."""
+        """Whether to leave records in a broker that limits redeliveries, which each restart or timeout would use up."""
         flow = self._flow
         try:
             flow.target.check_present()  # with any broker, so that the target sees an agent before that restarts
@@ -326,7 +326,7 @@ class _Session:
         return True
 
     def _check_deliverable(self, records: Sequence[Record]) -> None:
-        """Raises ``Unusable`` for what the broker has reported about one of them."""
+        """Raise ``Unusable`` if the broker reports a record as too large, or as delivered too often."""
         for record in records:
             if record.omitted_bytes:
                 raise Unusable(f"its body of {record.omitted_bytes:,} bytes is too large, and was left in the source")
@@ -377,7 +377,7 @@ class _Session:
 
 
 def _group_of(mesh: str, target: str) -> str:
-    """Each target of each mesh has its own consumer group, so that two routes from one stream both get all of it."""
+    """Name the consumer group. Each target of each mesh has its own, so each route from a stream gets all of it."""
     target = target if mesh == "default" else f"{mesh}.{target}"
     name = target.replace(":", ".", 1)
     is_plain = re.fullmatch(r"[\w.-]{1,100}", name, re.ASCII)

@@ -1,4 +1,4 @@
-"""Kafka: ``kafka://HOST,HOST/TOPIC?group=NAME``. The offsets are those of the consumer group."""
+"""The Kafka driver: ``kafka://HOST,HOST/TOPIC?group=NAME``. The offsets are those of the consumer group."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ POLL_STEPS = 25  # so a commit waits 10 ms for the thread
 ASK_S = (0.25, 0.5, 1.0, 2.0, 4.0)  # timeout per metadata request; their sum is below the supervisor's limit
 LAG_S = 1.0  # for each answer that the lag needs; no poll runs meanwhile
 PAUSE_AFTER_S = 2.0  # pausing discards what was fetched ahead, so a short stall does not pause
-SESSION_S = 10  # then the partitions of a member that crashed go to the others
+SESSION_S = 10  # session timeout, after which a crashed consumer's partitions are reassigned
 CREATION_S = (0.1, 0.2, 0.4, 0.8)  # pauses while a broker may be creating the topic, which it does not announce
 BATCH_BYTES_MAX = 1_000_000  # the client's default
 REQUEST_OVERHEAD_BYTES = 500  # upper bounds of what the protocol adds
@@ -61,7 +61,7 @@ CONSUMER = {
     "fetch.queue.backoff.ms": 10,  # when its queue is full; the default of a second lets it run empty
 }
 
-# After these the group shares its partitions anew, and each is read again from its last committed offset.
+# After these errors the group rebalances, and each partition is read again from its last committed offset.
 REBALANCING = {
     KafkaError.REBALANCE_IN_PROGRESS,
     KafkaError.ILLEGAL_GENERATION,
@@ -197,14 +197,14 @@ class KafkaBroker(Broker):
         return bool(generation == self._generation)
 
     async def measure_lag(self) -> int | None:
-        """That of the partitions which this member has."""
+        """Return the lag of the partitions that are assigned to this consumer."""
         try:
             return await self._worker.run(self._lag)
         except KafkaException:
             return None  # ``receive`` reports an outage
 
     async def _metadata(self) -> Any:
-        """Raises if no broker answers, with the cause that the client has reported."""
+        """Fetch the metadata. If no broker responds, raise an error with the cause that the client has reported."""
         for timeout_s in ASK_S:
             self._errors.clear()
             try:
@@ -235,7 +235,7 @@ class KafkaBroker(Broker):
             )
 
     async def _deliver(self, records: Mapping[int, Record]) -> dict[int, str]:
-        """Send them, and return why Kafka will never take some."""
+        """Produce the records, and return the reason for each one that Kafka rejects permanently."""
         failures: dict[int, Any] = {}
         await self._worker.run(self._produce, records, failures)
         while await self._worker.run(self._client.flush, POLL_S):
@@ -371,7 +371,7 @@ class KafkaBroker(Broker):
             raise self._failure from failed
 
     def _wait_for_message(self) -> Sequence[Any]:
-        """The client cannot be woken, so it waits in short steps while an acknowledgement may come."""
+        """Poll in short steps while an acknowledgement may arrive, since the client cannot be woken."""
         steps = 1 if all(map(self._is_finished, self._assigned)) else POLL_STEPS
         for _ in range(steps):
             messages: Sequence[Any] = self._client.consume(1, POLL_S / steps)
@@ -503,7 +503,7 @@ def _key_to_send(record: Record) -> bytes | None:
 
 
 def _headers_to_send(record: Record) -> list[tuple[str, bytes | None]]:
-    """Those that the route has not changed are sent as they were received. The client would truncate a str at NUL."""
+    """Return the headers, with unchanged ones as they were received. The client would truncate a str at NUL."""
     texts = {ID: record.id, **record.headers} if record.id else record.headers
     received = _as_text(raw := record.raw_headers or ())
     kept = [(name, value) for name, value in raw if texts.get(name) == received[name]]

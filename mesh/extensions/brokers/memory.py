@@ -22,7 +22,7 @@ SESSION_S = 5.0  # then the partitions of a silent receiver go to another one
 
 @dataclass(slots=True)
 class _Server:
-    """``epoch`` grows with each outage. ``owners``: the connection that holds records of a partition."""
+    """The broker's state. ``epoch`` grows with each outage. ``owners``: the connection that has each partition."""
 
     records: dict[int, Record] = field(default_factory=dict)
     deliveries: dict[int, int] = field(default_factory=dict)
@@ -205,7 +205,7 @@ class MemoryBroker(Broker):
         return found
 
     def _may_own(self, partition: int | str) -> bool:
-        """Each simulated machine has its own clock, so each receiver times the silence of the others itself."""
+        """Whether this receiver may take a partition. Simulated clocks differ, so it times the owner's silence."""
         owner = self._server.owners.get(partition)
         now = asyncio.get_running_loop().time()
         if owner is self or owner is None:

@@ -1,4 +1,4 @@
-"""Routes from the mesh to a broker: out of topics, and out of calls."""
+"""Outbound routes: forward topic messages or calls from the mesh to a message broker."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SIGNED_S = 0.05  # what this node has just published reaches its own subscriptio
 
 
 class _Item(NamedTuple):
-    """``confirmed``: a caller waits for it, and gets why the broker has refused the record, or ""."""
+    """A queued record. A caller awaits ``confirmed``, which gives the broker's reason for a refusal, or ""."""
 
     record: Record
     confirmed: asyncio.Future[str] | None = None
@@ -93,7 +93,7 @@ def _record(value: Any, id: str, subject: str, marks: str, trace: Any) -> Record
 
 
 class FromTopics(_Outbound):
-    """Every node with this route subscribes, and one of them sends.
+    """Forwards topic messages. Every node with this route subscribes, and one of them sends.
 
     When that one stops gracefully, the others pause. It then records its position, and the next one continues there.
     """
@@ -140,7 +140,7 @@ class FromTopics(_Outbound):
         self.is_first()
 
     def _claim(self, message: TopicMessage) -> bool:
-        """False if the node that sent before has taken it."""
+        """Claim a message for sending. Returns False if the previously active node has taken it."""
         if self._taken and message.seq <= self._taken.get(str(message.origin), -1):
             return False
         if self._is_leaving:

@@ -1,7 +1,7 @@
-"""RabbitMQ: ``amqp://HOST/VHOST?queue=NAME`` and ``?exchange=NAME``.
+"""The RabbitMQ driver: ``amqp://HOST/VHOST?queue=NAME`` and ``?exchange=NAME``.
 
-It uses the channel below aio-pika's, whose messages cost less, and whose properties are not converted before they are
-read: a conversion that fails would leave a message unacknowledged for ever.
+It uses the aiormq channel underneath aio-pika, whose messages cost less, and whose properties are not converted before
+they are read: a conversion that fails would leave a message unacknowledged for ever.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _is_ours = ContextVar("is_ours", default=False)  # the tasks of a connection inh
 
 
 def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """The client logs each failure, some with a traceback. Those of our connections are reported by the supervisor."""
+    """Filter out the client's logs and tracebacks for our connections, whose failures the supervisor reports."""
     return not _is_ours.get() or logging.getLogger(record.name).isEnabledFor(logging.DEBUG)
 
 
@@ -184,7 +184,7 @@ class RabbitBroker(Broker):
                 await self._consumer.start(FIRST_PREFETCH)
 
     async def _is_stream(self) -> bool:
-        """A client cannot ask for the type of a queue, but all other types refuse an offset."""
+        """Detect a stream by consuming with an offset, which other queue types refuse. AMQP cannot query the type."""
         channel = await self._new_channel()
         await channel.basic_qos(prefetch_count=1)
         try:
@@ -234,7 +234,7 @@ class RabbitBroker(Broker):
             await self._consumer.reject(record)
 
     async def measure_lag(self) -> int | None:
-        """It leaves out what other consumers hold. A stream reports its length, but not its last offset."""
+        """Return the lag, without what other consumers hold. A stream reports its length, but not its last offset."""
         if not self._queue or self._position is not None:
             return None
         with _as_ours():
@@ -300,7 +300,10 @@ class RabbitBroker(Broker):
             log.warning("%s leaves the queue's bindings as they are: add routing_key=KEY to bind it", self._url)
 
     async def _require(self, kind: str, name: str, **settings: str) -> bool:
-        """Returns whether it was created. It asks first: declaring one again with other arguments is an error."""
+        """Check that a queue or exchange exists, and return whether it had to be created.
+
+        The check comes first, since declaring one again with other arguments is an error.
+        """
         try:
             await getattr(self._channel, f"{kind}_declare")(name, passive=True)
         except aiormq.ChannelNotFoundEntity:
@@ -354,7 +357,7 @@ class RabbitBroker(Broker):
 
 @contextmanager
 def _as_ours() -> Iterator[None]:
-    """Around calls of the client. When it loses a connection it may cancel those, which would end their caller."""
+    """Wrap calls of the client, which may cancel them when it loses a connection. That would end their caller."""
     token = _is_ours.set(True)
     task = asyncio.current_task()
     try:

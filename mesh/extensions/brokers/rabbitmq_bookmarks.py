@@ -1,4 +1,4 @@
-"""What RabbitMQ does not report over AMQP 0-9-1: which nodes are one cluster, and how far a stream was read."""
+"""Tracks what RabbitMQ does not report over AMQP 0-9-1: cluster identity, and the read offset of a stream."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Cluster:
         self._addresses = [*hosts, reported][-ADDRESSES_MAX:]
 
     def prefixes(self) -> list[str]:
-        """How the ids of messages begin, and then how they may have begun for an earlier receiver."""
+        """Return the current prefix of message ids, followed by those that an earlier receiver may have used."""
         return [f"amqp:{name}/{self._place}/" for name in self._names()]
 
     def _names(self) -> list[str]:
@@ -74,7 +74,7 @@ class StreamPosition:
         return self._next
 
     def accept(self, offset: int) -> bool:
-        """A message has arrived. False: the stream was created again, so the consumer must attach anew."""
+        """Record an arrival. Returns False if the stream was recreated, so that the consumer must attach again."""
         if self._is_attaching and self._next is not None:  # later gaps are the server's own entries
             if offset < self._next:
                 self._next = 0
@@ -85,5 +85,5 @@ class StreamPosition:
         return True
 
     def commit(self, offset: int) -> None:
-        """All messages up to this one are finished."""
+        """Record that all messages up to this offset are finished."""
         self._bookmarks[self._key("offset")] = offset + 1

@@ -1,4 +1,4 @@
-"""Decides how many more records a route takes from its broker. This does no I/O."""
+"""Prefetch control: decides how many more records a route takes from its broker. This does no I/O."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ USUAL_DELIVERIES = 2  # any restart of a route causes a second one
 
 
 def is_suspect(record: Record) -> bool:
-    """Whether the record keeps returning, and may be what stops or kills its receivers."""
+    """Whether the record keeps being redelivered, and may be a poison message that crashes its receivers."""
     return record.deliveries > USUAL_DELIVERIES
 
 
@@ -55,7 +55,7 @@ class ReadAhead:
 
     @property
     def limit(self) -> int:
-        """How many to ask for, if they are as large as the last ones."""
+        """Return how many records to request, assuming that they are as large as the last ones."""
         if self._bytes >= self._bytes_max:
             return 0
         fitting = max(1, int((self._bytes_max - self._bytes) / self._expected_size))

@@ -39,11 +39,11 @@ from mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
 from mesh.transport.tasks import start_later
 
 CLAIM_AFTER_S = 5.0  # then the entries of a silent consumer go to another one; a live one renews them every second
-CATCH_UP_S = 0.1  # between two looks at the entries that an earlier consumer has left
+CATCH_UP_S = 0.1  # interval between checks of the entries that an earlier consumer has left
 QUEUED_BYTES_MAX = 32 << 20  # unread bytes per channel, like the server's own limit; then the oldest are dropped
 MESSAGE_BYTES = 200  # what such a message weighs beside its body
 PING_S = 5.0  # between the pings of a subscription
-SILENCE_S = 15.0  # its longest silence
+SILENCE_S = 15.0  # a subscription that is silent for this long has failed
 
 BODY = b"body"
 HEADER = b"header."
@@ -62,14 +62,13 @@ _REMEDIES = {
 
 
 def create(url: Url) -> Broker:
-    """The driver for the stream or the channel in ``url``."""
     if bool(url.options.get("stream")) == bool(url.options.get("channel")):
         raise url.invalid("must name one stream or one channel", "Add ?stream=NAME or ?channel=NAME")
     return RedisStream(url) if url.options.get("stream") else RedisChannel(url)
 
 
 class _Redis(Broker):
-    """``_commands`` answers at once. ``_reader`` is a second connection, which waits for messages."""
+    """The base of both drivers. ``_commands`` is the connection for commands, and ``_reader`` for blocking reads."""
 
     def __init__(self, url: Url) -> None:
         self._url = url
@@ -207,7 +206,7 @@ class RedisStream(_Redis):
         return self._hold(entries, are_claimed=False), last_id
 
     async def _has_entry_after(self, id: bytes) -> bool:
-        """Wait for one, which a script cannot do."""
+        """Block until a later entry exists, which a Lua script cannot do."""
         wait = "XREAD", "COUNT", 1, "BLOCK", round(RECEIVE_S * 1000), "STREAMS", self._stream, id
         return bool(await _ask(self._reader, wait))
 
@@ -327,7 +326,7 @@ class RedisChannel(_Redis):
         self._listening = start_later(self._listen(), "redis channel", asyncio.get_running_loop())
 
     async def _listen(self) -> None:
-        """Read without a pause, since the server cuts off a subscriber that lags."""
+        """Read without a pause, since the server disconnects a subscriber that lags."""
         channel = self._channel.encode()
         headers: dict[str, str] = {}
         try:
@@ -372,4 +371,4 @@ class RedisChannel(_Redis):
         return [self._take() for _ in range(min(limit, len(self._queued)))]
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
-        """A channel delivers nothing again."""
+        """Do nothing, since a channel never redelivers."""

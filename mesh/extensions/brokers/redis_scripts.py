@@ -1,4 +1,4 @@
-"""The scripts with which a route reads a Redis stream. Each takes the stream as its key, then group and consumer.
+"""The Lua scripts with which a route reads a Redis stream. Each takes the stream key, then group and consumer.
 
 Redis limits a read only by its count, and passes over trimmed entries in silence. A script can measure and count in
 the same atomic step in which it reads.

@@ -1,4 +1,4 @@
-"""``Route``: what ``node.bridge`` returns."""
+"""``Route``: the handle that ``node.bridge`` returns, to monitor and stop forwarding between a broker and the mesh."""
 
 from __future__ import annotations
 

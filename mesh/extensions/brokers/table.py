@@ -1,4 +1,4 @@
-"""The routes of all members, in a shared space: which node runs a route that must run once, and what troubles each.
+"""A replicated table of all broker routes. It has their errors, and selects the active node of a singleton route.
 
 The row of a route that has failed, or whose node has crashed, stays until the route runs again or is dismissed.
 """
@@ -20,7 +20,7 @@ from mesh.extensions.brokers.errors import RouteStopped
 from mesh.transport.identity import NodeId
 
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
-LOOK_S = 0.05  # between two looks at the table during these times
+LOOK_S = 0.05  # polling interval for the table during these waits
 CHECK_S = 1.0  # between two repairs of the table
 COUNTS_S = 10.0  # between two writes of the counts of a busy route, since each write goes to all members
 FAILED_MAX = 64  # rows of failed routes for one node; beyond that the oldest is dropped
@@ -188,7 +188,7 @@ class RouteTable:
         return [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]
 
     async def repair(self) -> None:
-        """Remove the rows that are obsolete. A member that was only cut off writes its own again, as here."""
+        """Remove the rows that are obsolete. A member that was only partitioned writes its own again, as here."""
         while True:
             self._write()
             if self._own and not self._is_early():

@@ -1,4 +1,4 @@
-"""Delivers the records of a broker to tasks, calls and topics, and decides whose fault a failure is."""
+"""Delivers broker records to tasks, calls and topics, and attributes each failure to the message or to the mesh."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Publication(NamedTuple):
 
 
 class Target(ABC):
-    """The end of a route in the mesh. It can certainly not take a body above ``body_bytes_max``."""
+    """The destination of a route in the mesh. A body above ``body_bytes_max`` is always too large for it."""
 
     body_bytes_max: int | None = BODY_BYTES_MAX
 
@@ -101,8 +101,8 @@ class _Function(Target):
 class TaskTarget(_Function):
     """One task for each record, however often and to whichever node the broker delivers it.
 
-    Only the function's parameters decide whether ``42`` is a number, a text or bytes. So while its agent is away, the
-    last known ones apply. A record waits for the agent if there are none, or if it does not fit them.
+    Only the function's parameters decide whether ``42`` is a number, a text or bytes. So while its agent is offline,
+    the last known ones apply. A record waits for the agent if there are none, or if it does not fit them.
     """
 
     body_bytes_max = None
@@ -147,7 +147,7 @@ class TaskTarget(_Function):
         key = f"{record.id}/{digest}"
         keepers = self._keepers(id_of(end.namespace, end.name, key), has_agent=has_agent)
         for former_id in record.former_ids:
-            # Most members with a disk are present, so the route does not wait for one that is away.
+            # Most members with a disk are present, so the route does not wait for one that is offline.
             with suppress(UnknownRecord, KeepersUnreachable):
                 await self._engine.store.find(id_of(end.namespace, end.name, f"{former_id}/{digest}"))
                 return ()

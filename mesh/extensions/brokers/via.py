@@ -1,4 +1,4 @@
-"""The header ``via``: the places where a message has been. No route takes a message to such a place again.
+"""Loop detection for routes: the header ``via`` lists a message's hops, and no route sends it to one of them again.
 
     via    marks, separated by commas
     mark   a queue, stream or channel: a hash of its address
@@ -21,7 +21,7 @@ PATTERN_CHARS_MAX = 100  # the mark of a longer pattern stands for all topics
 
 
 def digest(place: bytes) -> str:
-    """The mark of a place."""
+    """Return the short hash that identifies a hop."""
     return blake2b(place, digest_size=6).hexdigest()
 
 
@@ -49,7 +49,7 @@ def has_left_topic(via: str, mesh: bytes, topic: str) -> bool:
 
 
 def with_mark(via: str, mark: str) -> str:
-    """Raises ``Unusable``."""
+    """Append a hop to the header. Raises ``Unusable``."""
     if len(longer := f"{via},{mark}" if via else mark) > VIA_CHARS_MAX or not longer.isascii():
         raise Unusable(f"its header `via` is not ASCII, or would have more than {VIA_CHARS_MAX} characters")
     return longer

@@ -1,4 +1,4 @@
-"""What all adapters share: the choice of a driver, and the supervisor of its connection."""
+"""Code that the adapters for brokers, registries and archives share: driver lookup, and connection supervision."""
 
 from mesh.base.manifest import Manifest
 

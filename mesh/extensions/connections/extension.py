@@ -21,12 +21,12 @@ LABELS = ("kind", "url")
 
 
 def _refuse_copy(url: Url) -> NoReturn:
-    """A copy would take the messages of its original, and overwrite its rows and its address."""
+    """Refuse a backup copy, which would consume the original's messages and overwrite its rows and address."""
     raise AdapterError("this node is a copy from a backup, and connects to no server", "Start it without this URL")
 
 
 class AdaptersExtension(Extension):
-    """It is opened before the extensions that use it. Their connections are closed after all extensions have closed."""
+    """Owns the connections. It opens before the extensions that use them, and closes them after all have closed."""
 
     def __init__(self) -> None:
         self._supervisors: list[Supervisor[Any]] = []

@@ -1,4 +1,4 @@
-"""The URL of Redis, as redis-py and Celery write it. The archive and the bridges connect in the same way."""
+"""Parses Redis URLs in the dialects of redis-py and Celery, for the archive and the broker drivers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 TLS_OPTIONS = ("ssl_cert_reqs", "ssl_check_hostname", *TLS_FILES)
 REQUIREMENTS = ("required", "optional", "none", "cert_required", "cert_optional", "cert_none")
 
-# These tune other clients. The supervisor limits the time, checks the connection and repeats.
+# These tune other clients. The supervisor limits the time, checks the connection and retries.
 WITHOUT_EFFECT = (
     "socket_timeout", "socket_connect_timeout", "socket_keepalive", "retry_on_timeout", "health_check_interval",
     "max_connections", "decode_responses", "protocol", "family",
@@ -62,7 +62,7 @@ class RedisUrl:
         self.connection_class: Any = UnixDomainSocketConnection if is_socket(self._host) else _TcpConnection
 
     def arguments(self) -> dict[str, Any]:
-        """It reads the files, and raises ``AdapterError``."""
+        """Return the connection's arguments. Reads the files that the URL names, and raises ``AdapterError``."""
         url = self._url
         arguments = {
             "db": self.database,

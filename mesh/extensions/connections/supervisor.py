@@ -1,4 +1,4 @@
-"""Keeps one connection to a server: timeouts, reconnects with back-off, and the state that users see."""
+"""Supervises a connection to an external server: applies timeouts, reconnects with backoff, and reports its state."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from mesh.transport.backoff import Backoff
 T = TypeVar("T")
 R = TypeVar("R")
 
-OPEN_S = 10.0  # to connect and log in
-CALL_S = 30.0  # for one use of the driver, unless the caller gives another limit
-CLOSE_S = 3.0  # then the connection is abandoned
-PAUSE_MIN_S = 0.1  # before the next attempt; it doubles with each failure in a row
+OPEN_S = 10.0  # timeout to connect and log in
+CALL_S = 30.0  # timeout for one use of the driver, unless the caller gives another limit
+CLOSE_S = 3.0  # timeout of a close; then the connection is abandoned
+PAUSE_MIN_S = 0.1  # delay before the next attempt; it doubles with each failure in a row
 PAUSE_MAX_S = 5.0
 REASON_CHARS_MAX = 300
 

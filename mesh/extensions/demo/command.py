@@ -47,7 +47,6 @@ class Reporter:
         self._out.note(text)
 
     def chapter(self, name: str, text: str) -> None:
-        """Start a chapter."""
         self._chapter = name
         if self._out.json:
             self._out.value({"event": "chapter", "name": name, "text": text})
@@ -66,7 +65,6 @@ class Reporter:
         return found
 
     def end(self) -> None:
-        """Report that all steps passed."""
         took = self._loop.time() - self._began
         if self._out.json:
             self._out.value({"event": "done", "ok": True, "steps": self.steps, "seconds": round(took, 3)})
@@ -83,7 +81,6 @@ def _as_typed() -> str:
 
 
 async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
-    """Run all chapters."""
     ann, ben, cal = all_nodes = [cluster.add_node(name) for name in ("ann", "ben", "cal")]
 
     reporter.chapter("discover", "Three processes start with nothing in common but a secret file.")

@@ -114,7 +114,6 @@ class NodeProcess:
         return code
 
     def stderr_tail(self) -> str:
-        """Return the last lines of its standard error."""
         path = self._cluster.folder / f"{self.name}.err"
         lines = path.read_text(encoding="utf-8", errors="replace").splitlines() if path.exists() else []
         return "\n".join(lines[-LINES_MAX:])

@@ -25,7 +25,7 @@ OPEN_MAX = 12  # while this many tasks have not ended, no further one is submitt
 
 
 class Playground:
-    """The nodes, and the fault of each: "killed", "cut" or "frozen"."""
+    """The demo's nodes, and the fault injected into each: "killed", "cut" (partitioned) or "frozen"."""
 
     def __init__(self, cluster: Cluster, names: tuple[str, ...] = NAMES) -> None:
         self._nodes = {name: cluster.add_node(name, Path(demo_newsroom.__file__), "--no-discovery") for name in names}
@@ -34,7 +34,6 @@ class Playground:
         self._turn = asyncio.Lock()
 
     async def start(self) -> None:
-        """Start all nodes."""
         first, *others = self._nodes.values()
         await self._start(first)
         await asyncio.gather(*map(self._start, others))
@@ -44,7 +43,7 @@ class Playground:
         self._addresses[node.name] = (await node.start(*joins))["addresses"][0]
 
     def running(self) -> list[NodeProcess]:
-        """The nodes that answer commands, those that are not cut off first."""
+        """The nodes that respond to commands, with the partitioned ones last."""
         found = [each for name, each in self._nodes.items() if name in self._addresses]
         return [each for fault in (None, "cut") for each in found if self._faults.get(each.name) == fault]
 
@@ -75,7 +74,7 @@ class Playground:
             if fault == "killed":
                 await node.kill()
             cut = {name for name, each in self._faults.items() if each == "cut"}
-            for each in self.running():  # those that are cut off stay linked to each other
+            for each in self.running():  # partitioned nodes stay linked to each other
                 others = [other.id for name, other in self._nodes.items() if (name in cut) != (each.name in cut)]
                 await each.ask("cut", nodes=others)
 

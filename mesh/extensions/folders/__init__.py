@@ -1,4 +1,4 @@
-"""Folders: a name for the latest version of a directory tree, whose files are stored as blobs.
+"""Folders distribute files and code: each names the latest version of a directory tree, which is stored as blobs.
 
 ``tree`` is the format of a version, and ``head`` the signed record that gives it a name. Every member has all heads in
 its ``catalog``. ``source`` and ``push`` store a directory, and ``pull`` and ``target`` write one. A push waits for the

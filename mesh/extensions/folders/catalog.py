@@ -1,6 +1,6 @@
-"""The heads of all folders, of which every member with a disk has a copy.
+"""Replicates each folder's head (the signed pointer to its latest version) to every member with a disk.
 
-They decide which code runs, so they are not in a space, which pages and gateways can write. For the same reason no
+Heads decide which code runs, so they are not in a space, which pages and gateways can write. For the same reason no
 request carries a head: a member only reports the digest of its catalog, and the receiver then fetches that catalog.
 """
 
@@ -55,7 +55,7 @@ class Catalog:
         return [head for _, head in sorted(self.heads.items()) if not head.is_deleted]
 
     def members(self) -> list[NodeId]:
-        """The online members that keep a catalog. Scripts without a disk are spared."""
+        """The online members that keep a catalog. Scripts without a disk keep none."""
         peers = self._context.peers.values()
         return [peer.id for peer in peers if peer.is_present and peer.has_disk and peer.version >= FIRST_PROTOCOL]
 

@@ -1,8 +1,8 @@
-"""Stores, reads and releases the blobs of one folder.
+"""Stores, reads and garbage-collects (releases) the blobs that hold the files of one folder.
 
-Safety: a push puts *every* blob of its version, with its stamp as the epoch. It releases the others by tombstones with
-that same epoch, and a keeper applies a tombstone only to copies with a lower one. So a release cannot remove a blob of
-a push that wins over it, however the two overlap, and whatever the clocks show.
+Safety: a push puts every blob of its version, with its timestamp as the epoch. It releases the others by tombstones
+with that same epoch, and a keeper applies a tombstone only to copies with a lower one. So a release cannot remove a
+blob of a push that wins over it, however the two overlap, and whatever the clocks show.
 
 The blobs carry the folder's name as a label, by which a release also finds those of interrupted and losing pushes.
 They bypass the node's cache, since a pull keeps them as files.
@@ -46,7 +46,7 @@ class Contents:
         self.name = name
 
     async def put(self, data: bytes, stamp: int, copies: int) -> tuple[str, int]:
-        """Returns the blob, and the number of its copies."""
+        """Store data, and return its blob and the number of copies."""
         blob = await self._context.offload(partial(fingerprint, self.name, data))
         source = Bytes(self._prefix + data)
         upload = Upload(self._shard, source, blob, copies, FOREVER_MS, epoch=stamp, labels={LABEL: self.name})

@@ -1,4 +1,4 @@
-"""The error of folders. Only commands meet it, so it is not public."""
+"""The exception for a failed folder push or pull. Only commands see it, so it is not public."""
 
 from mesh.base.errors import MeshError
 

@@ -1,4 +1,4 @@
-"""The extension for folders."""
+"""Attaches folder distribution (``gossamer folder``) to a node: its catalog of versions, and its request handlers."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class FoldersExtension(Extension):
 
     @property
     def catalog(self) -> Catalog:
-        """Raises ``Closed``."""
+        """This node's catalog of folders. Raises ``Closed``."""
         if self._catalog is None:
             from mesh.extensions.folders.catalog import Catalog
 

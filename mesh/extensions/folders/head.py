@@ -20,7 +20,7 @@ _NAME = re.compile(r"\w[\w.-]{0,59}")
 
 
 class Head(Struct, array_like=True, frozen=True):
-    """``tree`` is the blob with the list of files, or empty for a deleted folder. ``at_ms`` is only for display."""
+    """A folder's version. ``tree`` is the blob with its file list, or empty if deleted. ``at_ms`` is for display."""
 
     name: Word
     stamp: Number
@@ -42,7 +42,7 @@ class Head(Struct, array_like=True, frozen=True):
 
     @property
     def version(self) -> str:
-        """Equal files give equal versions."""
+        """The version id, which is equal for equal files."""
         return self.tree.removeprefix(PREFIX)[:8]
 
     @property

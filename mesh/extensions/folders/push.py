@@ -74,7 +74,7 @@ class Push:
             yield await self._publish(tree, blob)
 
     def _plan(self) -> tuple[Tree, list[Transfer]]:
-        """The transfers read the pieces, and enter their names into the tree."""
+        """Plan the transfers. Each reads a piece, and enters its name into the tree."""
         tree = Tree([], [])
         transfers = []
         for entry in self._entries:
@@ -129,7 +129,7 @@ class Push:
         }
 
     async def _release_own_blobs(self) -> None:
-        """Otherwise the keepers would stay full, also for other programs and for a smaller push."""
+        """Release the blobs of a failed push, or the keepers would stay full for other programs and smaller pushes."""
         await self._catalog.refresh()
         head = self._catalog.get(self._name)
         needed = set() if head is None else {head.tree, *(await self._contents.tree(head)).blobs}

@@ -1,4 +1,4 @@
-"""Puts stored blobs again in bulk. An ordinary put exchanges a dozen headers for each, and this only its name."""
+"""Renews the unchanged blobs of a folder push in bulk. It sends only their names; a put exchanges a dozen headers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from mesh.extensions.folders.catalog import ANSWER_S, FIRST_PROTOCOL
 from mesh.extensions.folders.names import RENEW
 from mesh.transport.identity import NodeId
 
-BLOBS_MAX = 250  # in one request
+BLOBS_MAX = 250  # blobs in one request
 
 # An answer has one of these bytes for each blob.
 ABSENT = 0
@@ -60,7 +60,7 @@ async def renew(shard: Shard, blobs: Sequence[str], stamp: int, copies: int) -> 
 
 
 async def answer(shard: Shard, sender: NodeId, body: bytes) -> bytes:
-    """Ask this node's keeper what a put of ``sender`` would ask it."""
+    """Handle a renewal: apply to the local copies what a put by ``sender`` would apply."""
     request = msgspec.msgpack.decode(body, type=Renew)
     me = shard.context.id
     now = max(1, shard.context.now_ms())

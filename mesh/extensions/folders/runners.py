@@ -1,4 +1,4 @@
-"""How a push learns which nodes run the folder's code, and whether they have loaded it."""
+"""Finds the nodes that run a folder's code (runners), and waits until they have loaded a pushed version."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Runner:
         self._changed = asyncio.Event()
 
     def confirm_start(self) -> None:
-        """The agents take calls. No outcome is given before that, since a job may follow the push at once."""
+        """Record that the agents accept calls. Outcomes wait for this, since a job may follow a push at once."""
         self._has_started = True
         self._changed.set()
 

@@ -109,7 +109,7 @@ def _has_key(path: Path, size: int) -> bool:
 
 
 def read_piece(root: Path, entry: Entry, index: int) -> bytes:
-    """Raises ``FolderError`` if the file has changed since the scan, since its pieces might then not fit together."""
+    """Read a piece. Raises ``FolderError`` if the file changed since the scan, as its pieces might be inconsistent."""
     size = min(PIECE_BYTES, entry.size - index * PIECE_BYTES)
     with open_without_waiting(root / entry.path) as file:
         file.seek(index * PIECE_BYTES)

@@ -1,8 +1,8 @@
 """The directory that a folder is pulled into. Its methods block, and raise ``OSError``.
 
 A pull may replace or remove a file only if it has written that very content there. The ledger records each content
-*before* the file is renamed into place, so that a pull which is killed at any point still knows its own files.
-Unfinished files wait beside the ledger, on the same file system, where the next pull continues them.
+before the file is renamed into place, so that a pull which is killed at any point still knows its own files. Unfinished
+files wait beside the ledger, on the same file system, where the next pull continues them.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ PORTABLE_NAME = re.compile(r"[\w.-]{0,99}\w", re.ASCII)  # needs no trial
 
 
 class Ledger(Struct):
-    """What pulls have created. A file has the digests of several contents only while a pull is unfinished."""
+    """The record of the files that pulls have written. A file has several digests only while a pull is unfinished."""
 
     files: dict[str, list[str]] = {}
     executables: set[str] = set()
@@ -48,7 +48,7 @@ class Ledger(Struct):
 
 
 class Status(Struct, frozen=True):
-    """Changes whenever the file is edited or replaced."""
+    """The ``stat`` fields that change whenever a file is edited or replaced."""
 
     is_file: bool
     size: int
@@ -137,7 +137,7 @@ class Target:
         return None
 
     def status(self, path: str) -> Status | None:
-        """None if nothing is at ``path``, without following links."""
+        """Return the status of ``path`` without following links, or None if it does not exist."""
         if self.obstacle(path) is None:
             with suppress(FileNotFoundError):
                 status = (self.root / path).lstat()
@@ -205,7 +205,7 @@ class Target:
         return True
 
     def make_directory(self, path: str) -> str | None:
-        """Returns what is in the way, if anything."""
+        """Create a directory, or return the path that is in the way."""
         obstacle = self.obstacle(f"{path}/")
         if obstacle is None:
             (self.root / path).mkdir(parents=True, exist_ok=True)
@@ -242,7 +242,7 @@ def _try_name(directory: Path, name: str) -> str | None:
 
 
 def _read_piece(path: Path, index: int) -> bytes:
-    """Empty if the file cannot be read, which then matches no piece."""
+    """Read a piece. An unreadable file gives empty bytes, which match no piece."""
     with suppress(OSError):
         if path.is_file():
             with open_without_waiting(path) as file:

@@ -1,4 +1,4 @@
-"""Runs the transfers of a push or a pull side by side, so that small files do not each wait for their round trips."""
+"""Runs the transfers of a folder push or pull concurrently, so that the round trips of small files overlap."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class Tree(Struct, array_like=True, frozen=True):
 
     @staticmethod
     def decode(raw: bytes) -> Tree:
-        """Raises ``FolderError`` for a tree that no push makes, such as one with a path that leaves its directory."""
+        """Decode a manifest. Raises ``FolderError`` if it is invalid, such as for a path that leaves its directory."""
         try:
             tree = msgspec.msgpack.decode(raw, type=Tree)
         except (ValueError, msgspec.DecodeError) as wrong:
@@ -118,7 +118,7 @@ def check_size(files: int, size: int) -> None:
 
 
 def check_path(path: str) -> None:
-    """Refusing hidden names also keeps a pull away from "..", from ".git", and from its own records."""
+    """Validate a path. Refusing hidden names also keeps a pull away from "..", ".git" and its own records."""
     try:
         size = len(path.encode())
     except UnicodeEncodeError:

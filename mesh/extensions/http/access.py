@@ -1,4 +1,4 @@
-"""Decides who may use the page: by the host that a request names, its origin, and its token or certificate."""
+"""Access control for the live page and the Yjs server: checks a request's host, origin, and token or certificate."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class Access:
             yield caller.name if caller is not None and self._admission.callers.scheme else ""
 
     def _check_site(self, request: web.Request) -> None:
-        """Another site can point its own name at this address, and can make a browser send requests here."""
+        """Check the host and the origin, against DNS rebinding and cross-site requests."""
         host = request.headers.get("Host", "").lower()
         bare = without_port(host)
         # A browser always sends a host. The health checks of some load balancers do not.

@@ -1,4 +1,4 @@
-"""Reads the numbers in JSON by the type that is wanted: in JSON 5.0 is an integer, and A2A has only floats."""
+"""Converts JSON numbers to the type that a schema expects: in JSON 5.0 is an integer, and A2A has only floats."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The public address of a request, and the address of its client, where a reverse proxy stands between the two."""
+"""Determines the public URL and the client address of a request that came through a reverse proxy."""
 
 from __future__ import annotations
 

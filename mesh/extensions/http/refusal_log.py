@@ -1,4 +1,4 @@
-"""Logs why requests are refused, at a rate that strangers cannot raise."""
+"""Logs why HTTP requests are refused, with a rate limit so that clients cannot flood the log."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from mesh.base.loggers import escaping_logger
 
 PERIOD_S = 60.0
-LINES_MAX = 10  # in one period; further refusals are counted, and the next line has their number
+LINES_MAX = 10  # lines in one period; further refusals are counted, and the next line has their number
 CAUSE_CHARS_MAX = 300
 
 log = escaping_logger("gossamer.gateway")

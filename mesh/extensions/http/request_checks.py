@@ -36,7 +36,6 @@ log = escaping_logger("gossamer.gateway")
 
 
 def plain(_path: str, _status: int, text: str) -> Any:
-    """The JSON of a refusal."""
     return {"error": text}
 
 
@@ -185,7 +184,6 @@ class RequestChecks:
             raise Refused(403, "web pages of other sites may not call agents")
 
     async def _read(self, headers: dict[str, str], exchange: _Exchange) -> bytes:
-        """The whole body."""
         limit = self._admission.limits.body_bytes_max
         parts = bytearray()
         length = headers.get("content-length", "")

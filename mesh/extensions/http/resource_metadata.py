@@ -21,7 +21,6 @@ class ResourceMetadata:
     path: str
 
     async def document(self, url: str) -> dict[str, Any]:
-        """Return the metadata."""
         return {
             "resource": url + self.path,
             "authorization_servers": [await self.tokens.issuer()],

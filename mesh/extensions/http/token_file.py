@@ -1,4 +1,4 @@
-"""Reads a file of tokens, and follows its changes."""
+"""Parses a file of bearer tokens, and reloads it when it changes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Holders = dict[str, tuple[str, str]]  # the name and the namespace of each token
 
 @dataclass(slots=True)
 class Content:
-    """What a file has. ``open_line`` is the token of a last line that has no line end, and so may be cut short."""
+    """A parsed token file. ``open_line`` is the token of a last line without a newline, which may be truncated."""
 
     holders: Holders = field(default_factory=dict)
     open_line: Holders = field(default_factory=dict)
@@ -91,8 +91,9 @@ def name_of(token: str) -> str:
 class TokenFile:
     """The tokens that a file has now. Raises ``ValueError`` for an invalid file, and ``OSError`` for an unreadable one.
 
-    A whole file counts at once. One that is missing, empty, invalid or without a last line end may be half written, so
-    the former tokens stay for ``WRITE_S``. Then only its valid lines count: a mistake never keeps a revoked token.
+    A complete file takes effect at once. One that is missing, empty, invalid or without a last line end may be half
+    written, so the former tokens stay for ``WRITE_S``. Then only its valid lines count: a mistake never keeps a revoked
+    token.
     """
 
     def __init__(self, path: Path) -> None:

@@ -191,7 +191,6 @@ class Session(Connection):
         return True
 
     async def explain(self, failed: Exception) -> Failure:
-        """Return the failure for an error of the SDK."""
         match _origin(failed):
             case Refusal() as refusal:
                 return refusal.failure

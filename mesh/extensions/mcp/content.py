@@ -136,7 +136,6 @@ def _misfit(value: Any, schema: Schema) -> str | None:
 
 
 def to_contents(value: Any) -> list[Any]:
-    """Convert a value to content."""
     return [*map(to_content, to_parts(value))]
 
 
@@ -170,7 +169,6 @@ def reason(failed: Exception) -> str:
 
 
 def to_content(part: Part) -> Any:
-    """A part as content of a message."""
     kind, _, _ = part.media_type.partition("/")
     uri = str(part.metadata.get(URI, "")) or (part.filename and f"attachment:{part.filename}")
     if part.text is not None and uri:
@@ -194,7 +192,6 @@ def to_content(part: Part) -> Any:
 
 
 def from_content(content: Any) -> Part:
-    """Content of a message as a part."""
     match content:
         case types.TextContent(text=text):
             return Part(text=text)

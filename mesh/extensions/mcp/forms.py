@@ -20,7 +20,7 @@ _FORMATS = ("date", "date-time", "email", "uri")
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """``is_wrapped``: the answer is the only field. ``nullable``: the fields that are None if they stay empty."""
+    """An MCP form. ``is_wrapped``: the answer is the only field. ``nullable``: fields that are None if left empty."""
 
     schema: dict[str, Any]
     is_wrapped: bool

@@ -55,7 +55,7 @@ class ToolNames:
         return self.tools.get(name) or next((each for each in shared if former_tool_name(each.function) == name), None)
 
     def is_answer(self, name: str) -> bool:
-        """The name with a hash always counts, since the function that displaced the plain one may have gone."""
+        """Whether this names the answer tool. Its hashed name always does, since a name collision may have ended."""
         return name in (self.answer, self._other_answer)
 
 

@@ -1,4 +1,4 @@
-"""Finds the request that a reply with no id, or with an unknown one, belongs to. The SDK would wait for it forever."""
+"""Matches an MCP response with a missing or unknown id to its request, which the SDK would wait for forever."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ class OpenRequests:
         self._strays: list[types.ErrorData] = []
 
     def note_sent(self, message: Any) -> None:
-        """Note a message to the server."""
         if not isinstance(message, types.JSONRPCRequest):
             self._notified += 1
             if getattr(message, "method", "") == "notifications/cancelled":

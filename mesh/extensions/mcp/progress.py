@@ -1,4 +1,4 @@
-"""The progress notifications of one call. The SDK sends them only if the client has given a token."""
+"""Sends the MCP progress notifications of one call. The SDK sends them only if the client gave a progress token."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEARTBEAT_S = 5.0  # progress is reported at least this often: clients give up o
 
 
 class Progress:
-    """``total`` is the value at which the call is complete, if known. ``blank`` is the message of a heartbeat."""
+    """Reports progress. ``total`` is the final value, if known. ``blank`` is the message of a heartbeat."""
 
     def __init__(self, session: Any) -> None:
         self.value = 0.0

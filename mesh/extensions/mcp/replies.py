@@ -107,6 +107,5 @@ def _as_reply(message: Any) -> types.JSONRPCResponse | types.JSONRPCError | None
 
 
 def invalid_reply(id: int | str | None, text: str) -> types.JSONRPCError:
-    """Return the error for a request whose reply was ``text``."""
     error = types.ErrorData(code=types.PARSE_ERROR, message=f"the server's reply is not valid MCP: {text!r:.300}")
     return types.JSONRPCError(jsonrpc="2.0", id=id, error=error)

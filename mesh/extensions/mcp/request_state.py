@@ -19,7 +19,7 @@ INVALID = "requestState is not from this server; send it unchanged"
 
 
 class Round(msgspec.Struct, frozen=True):
-    """Gateways of 0.5 ignore ``mac``, and send none."""
+    """The content of ``requestState``. Gateways of 0.5 ignore ``mac``, and send none."""
 
     task: str
     question: str

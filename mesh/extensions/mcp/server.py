@@ -128,7 +128,7 @@ class ToolServer:
         return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 
     async def _listen(self, ctx: Any, params: Any) -> Any:
-        """Each client hears of the changes in its own namespace."""
+        """Notify a client of the tool changes in its own namespace."""
         bus = InMemorySubscriptionBus()
         listener = ListenHandler(bus)
         async with _watching(self._access(ctx.request), lambda: bus.publish(ToolsListChanged())):

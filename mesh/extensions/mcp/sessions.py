@@ -1,4 +1,4 @@
-"""Leads a ``notifications/cancelled`` over HTTP to the call that it names.
+"""Routes an MCP ``notifications/cancelled`` that arrives over HTTP to the call that it cancels, on any gateway.
 
 Before protocol 2026-07-28, a client cancels with a second request, which has only the id of the first. All clients use
 the same few ids, so each gets a session id. That is only a label: no gateway stores it, and any gateway accepts it. The
@@ -33,7 +33,7 @@ SESSION = b"mcp-session-id"
 VERSION = b"mcp-protocol-version"
 REQUEST = "mesh/mcp-cancel"
 ARRIVAL_S = 1.0  # a cancel has its own connection and can overtake its call, so it waits this long for it (a guess)
-ASK_S = 5.0  # for the answer of another member
+ASK_S = 5.0  # timeout of a request to another member
 
 log = escaping_logger("gossamer.gateway")
 

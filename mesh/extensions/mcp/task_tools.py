@@ -162,7 +162,7 @@ class TaskCall:
         return self._after > 0 and self._after < await self._asked_at(question)
 
     async def _show(self, question: str) -> None:
-        """The client receives this question now, with an ``after`` that is not late for it."""
+        """Record that the client receives this question, with an ``after`` for which an answer is not late."""
         await self.access.note_shown(self._id, question)
         self._after = max(self._after, await self._asked_at(question))
 
@@ -390,6 +390,6 @@ def _is_bare(question: Question) -> bool:
 
 
 def _has_forms(client: types.ClientCapabilities | None) -> bool:
-    """A client that names no mode of elicitation has forms."""
+    """Whether the client supports forms. One that names no elicitation mode does."""
     modes = client and client.elicitation
     return modes is not None and (modes.form is not None or modes.url is None)

@@ -1,4 +1,4 @@
-"""What the MCP server needs of the mesh beyond ``MeshAccess``: single agents, and the questions of a task in full."""
+"""Extends ``MeshAccess`` for the MCP server, which also addresses single agents and reads a task's full questions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from mesh.extensions.gateway.base.values import with_parts
 
 
 class Question(NamedTuple):
-    """``data`` has its parts as ``Part``. ``schema`` is that of an answer, or None."""
+    """A task's question. ``data`` has its parts as ``Part``. ``schema`` is that of an answer, or None."""
 
     name: str
     text: str
@@ -24,7 +24,7 @@ class Question(NamedTuple):
 
 
 class TaskInfo(NamedTuple):
-    """``agent`` is "" if any agent may run it. ``questions`` are those without an answer, the oldest first."""
+    """A task's status. ``agent`` is "" if any may run it. ``questions`` are the unanswered ones, the oldest first."""
 
     name: str
     agent: str

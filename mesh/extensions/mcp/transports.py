@@ -1,6 +1,6 @@
-"""The three ways to an MCP server: a local process, Streamable HTTP, and the older HTTP with server-sent events.
+"""The MCP client transports: a local process, Streamable HTTP, and the older HTTP with server-sent events.
 
-The SDK reports most failures as "Connection closed" or "Server returned an error response". Here they get their cause.
+The SDK reports most failures as "Connection closed" or "Server returned an error response". This module adds the cause.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ LAST_LINES = 5
 LAST_CHARS = 300
 LAST_WORDS_S = 0.5  # how long that output is waited for; a child of the process may hold it open
 EXIT_CHECK_S = 0.25  # how often a process is checked for its end
-BODY_S = 5.0  # for the body of an error response
-CLOSE_S = 2.0  # for the request that ends a session
+BODY_S = 5.0  # timeout for the body of an error response
+CLOSE_S = 2.0  # timeout for the request that ends a session
 SESSION = "mcp-session-id"
 
 
 class Process:
-    """A server that ``command`` starts here. Its error output goes to ours."""
+    """The stdio transport, to a server that ``command`` starts. Its standard error is forwarded to ours."""
 
     def __init__(self, command: Sequence[str], env: Mapping[str, str] | None, cwd: str | Path | None) -> None:
         if not command:
@@ -105,7 +105,7 @@ def is_call(request: Any) -> bool:
 
 
 class Web:
-    """A server at ``url``."""
+    """The HTTP transports, to the server at ``url``."""
 
     def __init__(self, url: str, token: Token, allow: Iterable[str], tls: SSLContext | None) -> None:
         self._url = url

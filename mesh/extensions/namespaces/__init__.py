@@ -1,4 +1,4 @@
-"""Namespaces. The tasks, blobs and quotas of a private one run apart, among the members that have the right."""
+"""Namespaces. The tasks, blobs and quotas of a private namespace are isolated on the members that have access to it."""
 
 from mesh.base.manifest import CommandEntry, Manifest
 

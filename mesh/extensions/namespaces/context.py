@@ -24,7 +24,7 @@ PRUNE_AT_MIN = 64  # background tasks, from which those that have ended are forg
 
 
 class PrivateRights(ContextRights):
-    """Demands the right to the namespace in addition to each other right."""
+    """Requires access to the namespace in addition to every other permission."""
 
     namespace: str
 
@@ -71,7 +71,7 @@ class PrivateMembers(ContextMembers):
 
 
 class PrivateContext(Context):
-    """Its members are those inside the namespace, and it sends nothing to any other.
+    """A ``Context`` that sees only the members inside a private namespace, and sends nothing to any other.
 
     Its requests, stores and spaces have names of their own. So a member that has not heard that the namespace is
     private has no handler for them, and takes none of its data.

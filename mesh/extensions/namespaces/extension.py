@@ -1,4 +1,4 @@
-"""The extension that runs other extensions once more for each private namespace that this node is in."""
+"""Runs a separate instance of other extensions for each private namespace that this node belongs to."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class PrivacyExtension(Extension):
-    """Keeps ``Context.private`` in step with the statements. It is opened after the extensions that it repeats."""
+    """Syncs ``Context.private`` with the trust statements. It opens after the extensions that it instantiates."""
 
     def __init__(self) -> None:
         self._open: dict[str, tuple[PrivateContext, bool]] = {}  # and whether this node could write when it entered

@@ -1,4 +1,4 @@
-"""What operators see of a mesh: metrics, traces and the live page.
+"""Observability: metrics, traces, and the live page (a web dashboard).
 
 Other extensions answer the page's requests about their own data, and may declare these entry points:
 

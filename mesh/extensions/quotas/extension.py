@@ -73,7 +73,6 @@ class QuotaExtension(Extension):
                 await self.quotas.hand_over.run(deadline)
 
     def close(self) -> None:
-        """The node ends."""
         self._is_stopping = True
         for end in self._ends:
             end()
@@ -118,7 +117,7 @@ class QuotaExtension(Extension):
         return None
 
     def _on_members(self) -> None:
-        """Units of a rate limit are free one period after they were reclaimed, so that does not wait for demand."""
+        """Reclaim without waiting for demand, since units of a rate limit are free only one period after that."""
         for key in filter(period_of, self._keys()):
             space = self.context.space(SPACE)
             retired = [

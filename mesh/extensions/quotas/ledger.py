@@ -1,7 +1,8 @@
-"""The accounts of one quota: its bounded counter, and what became of the rights of logs that ended.
+"""The accounting of one quota: a bounded counter (an escrow CRDT), and the units reclaimed from retired writers.
 
-Only an actor can change its own row of a bounded counter, so the rights of a retired node cannot be moved. They are
-marked as abandoned and stay in the counter. The node that reclaims them grants itself as many, and books that.
+An actor's rights are the units that it may spend. Only an actor can change its own row of a bounded counter, so the
+rights of a retired node cannot be moved. They are marked as abandoned and stay in the counter. The node that reclaims
+them grants itself as many, and records that.
 
     limit   = all rights in the counter - reclaimed - charged - excess
     balance = rights of abandoned actors + expired reservations - reclaimed - charged - excess
@@ -17,14 +18,14 @@ right again whatever happened concurrently.
     excess     actor -> the most units by which it has seen give-backs exceed takes; the largest entry counts
     reserved   id -> a ``Reservation``
     expired    set: the ids of reservations whose units may be reclaimed
-    claims     actor -> whether it is reclaiming now (``quota_reclaim.py``)
+    claims     actor -> whether it is reclaiming now (``reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
 
 Two totals bound what can be given back. Writes from before they were added lack them, which shows as a difference in:
 
     granted - taken = all rights in the counter - reclaimed
 
-Nodes that give back the same units at once make ``taken`` negative. That is booked as excess before a take hides it.
+Nodes that give back the same units at once make ``taken`` negative. That is recorded as excess before a take hides it.
 """
 
 from __future__ import annotations
@@ -108,7 +109,6 @@ class Ledger:
     # -- granting and using up ---------------------------------------------------------------------------------------
 
     def grant(self, units: int) -> None:
-        """Add ``units`` to this node's rights."""
         with self._counted("granted", units):
             self.counter.increment(units)
 
@@ -157,19 +157,19 @@ class Ledger:
         return self._has_totals and bool(granted - taken == self.counter.value - entries.get("reclaimed", 0))
 
     def _excess(self, entries: dict[str, Any]) -> int:
-        """The units that were given back more than once, booked or not."""
+        """The units that were given back more than once, recorded or not."""
         booked = _booked_excess(entries)
         seen = -self._totals.counter("taken").value
         return seen if seen > booked and self._are_totals_complete(entries) else booked
 
     @property
     def has_new_excess(self) -> bool:
-        """Whether there is an excess that no node has booked."""
+        """Whether there is an excess that no node has recorded."""
         entries = self._read()
         return self._excess(entries) > _booked_excess(entries)
 
     def book_excess(self) -> None:
-        """Write down a new excess. Several nodes may do that at once."""
+        """Record a new excess. Several nodes may do that at once."""
         if self.has_new_excess:
             self._map.map("excess")[self.space.actor] = min(self._excess(self._read()), UNITS_MAX)
 
@@ -270,9 +270,9 @@ class Ledger:
     # -- units that were used up in rejected writes ------------------------------------------------------------------
 
     def charge(self, rejected: Iterable[Any]) -> None:
-        """Book the units that this node used up in ``rejected``, the result of ``space.rejected_writes()``.
+        """Record the units that this node used up in ``rejected``, the result of ``space.rejected_writes()``.
 
-        Calling this again books nothing twice.
+        This is idempotent.
         """
         used = Counter[str]()
         clock = self.space.clock
@@ -316,7 +316,7 @@ class Ledger:
 
 
 def _expired_units(entries: dict[str, Any]) -> int:
-    """Those of an abandoned actor count already, among its rights."""
+    """Count the units of expired reservations, except an abandoned actor's, which count among its rights."""
     reserved = entries.get("reserved", {})
     expired = (Reservation(*reserved[id]) for id in entries.get("expired", ()) if id in reserved)
     return sum(reservation.units for reservation in expired if reservation.actor not in entries.get("abandoned", ()))

@@ -18,7 +18,6 @@ CLOCK = "mesh/quota-clock"  # how much do you have of the logs that decide who m
 
 
 def keys_in(space: Space) -> Iterator[str]:
-    """The keys of all quotas."""
     return (key for key in space.live_keys() if "/" in key)
 
 

@@ -1,11 +1,11 @@
 """Quotas: limits that all nodes enforce together, also during a network partition.
 
-Each node holds a part of the limit, as the rights of a bounded counter, and uses no more than that. If its part is too
-small, it requests rights from the others, largest holder first. The limit holds without any communication. A node that
-is cut off refuses what it has no rights for, even if other nodes have some left.
+Each node holds a part of the limit, as the rights (spendable units) of a bounded counter CRDT, and uses no more than
+that. If its part is too small, it requests rights from the others, largest holder first. The limit holds without any
+communication. A partitioned node refuses what it has no rights for, even if other nodes have some left.
 
-A node that stops hands its rights over (``quota_hand_over.py``), and those of a retired node are reclaimed
-(``quota_reclaim.py``). ``quota_ledger.py`` has the accounts.
+A node that stops hands its rights over (``HandOver``), and those of a retired node are reclaimed (``reclaim.py``).
+``ledger.py`` has the accounts.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Quota:
         restarts or is retired. ``wait`` is as in ``take``. Raises ``QuotaExceeded``.
 
         With ``ttl`` the units also become free when a majority has seen this node down for that long. The block itself
-        may run longer. It is not interrupted if the node is only cut off.
+        may run longer. It is not interrupted if the node is only partitioned.
 
         Units of a rate limit also count as taken when the block begins: they are free ``per`` seconds later, or at its
         end if it runs longer.
@@ -323,7 +323,7 @@ class Quota:
             self._settle_overdraft()
 
     def _count_as_used(self, units: int) -> None:
-        """Another node may have used these rights of a rate limit until now."""
+        """Count received rights of a rate limit as used, since another node may have used them until now."""
         if self.per is not None and units:
             self._usage.use(units, self._now())
 
@@ -493,7 +493,6 @@ class Quotas:
         return any(each._returning for each in self._quotas.values())
 
     def by_key(self, key: str) -> Quota:
-        """The quota that is stored under ``key``."""
         return self.quota("/".join(key.split("/")[:2]), period_of(key))
 
     async def _follow(self) -> None:
@@ -513,6 +512,5 @@ class Quotas:
                 self.by_key(key).settle()
 
     def close(self) -> None:
-        """Stop watching the ledgers."""
         self.is_closed = True
         self._following.cancel()

@@ -1,4 +1,4 @@
-"""Reclaims the rights of retired nodes and of expired reservations, on one node at a time.
+"""Reclaims the quota units of retired nodes and of expired reservations, on one node at a time.
 
 A claimant writes its claim to the disks of a majority, and then reads from a majority. Two majorities share a member,
 so of two claimants at least one sees the other's claim or its result. A claimant proceeds only when it sees no other
@@ -53,7 +53,6 @@ class Reclaimer:
 
     @property
     def is_running(self) -> bool:
-        """Whether this node is reclaiming now."""
         return self._lock.locked()
 
     async def run_soon(self) -> None:
@@ -107,7 +106,7 @@ class Reclaimer:
         )
 
     def _rivals(self) -> list[str]:
-        """The claims of other nodes. That of a node that failed counts until the node returns or is retired."""
+        """Return the claims of other nodes. A failed node's claim counts until the node returns or is retired."""
         closed = self._space.retired
         others = (actor for actor in self._ledger.claimants if node_of(actor) != self._context.id)
         return [

@@ -1,4 +1,4 @@
-"""Reservations: units of a ``hold()`` that return when their node has been down for their time to live.
+"""Leases on quota units: the units of a ``hold(ttl=…)`` are freed when their node has been down for that long.
 
 The units stay among the rights of their node, and the ledger lists them. Each member measures the absence itself, so
 neither clocks nor renewals are needed. An expired reservation is reclaimed like the rights of a retired node. If its
@@ -33,7 +33,7 @@ def overdue(context: Context, ledger: Ledger) -> list[str]:
 
 
 class Reservations:
-    """The reservations of this node in one quota. Those of its earlier runs end."""
+    """The reservations of this node in one quota. Those from before a restart are released."""
 
     def __init__(self, context: Context, ledger: Ledger, usage: Usage, is_closed: Callable[[], bool]) -> None:
         self._is_closed = is_closed
@@ -50,7 +50,7 @@ class Reservations:
         id = self._context.rng("reservations").randbytes(8).hex()
         self._ledger.reserve(id, Reservation(self._ledger.space.actor, units, ttl_s))
         try:
-            # A node that is cut off may still use its rights. The others then learn of the reservation later.
+            # A partitioned node may still use its rights. The others then learn of the reservation later.
             with suppress(MeshError):
                 await self._ledger.space.confirm("quorum", timeout=CONFIRM_S)
             yield

@@ -1,4 +1,4 @@
-"""The rights that this extension checks in a mesh by invitation."""
+"""The permission to use quotas, which is checked in an invitation-only mesh."""
 
 from mesh.trust.policy import Need
 

@@ -1,4 +1,4 @@
-"""What this node has used of a quota: at the moment, and in a sliding window."""
+"""Tracks this node's use of a quota: the units held now, and those used within a sliding window."""
 
 from __future__ import annotations
 

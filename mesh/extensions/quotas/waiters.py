@@ -1,7 +1,7 @@
-"""Who waits for this node's part of a quota, and who goes first.
+"""Prevents starvation among the callers and nodes that wait for this node's share of a quota.
 
-A free unit goes to the first caller that looks, since waiters look only now and then. It is kept only for a waiter that
-is starving. Source: the starvation mode of Go's ``sync.Mutex``.
+A free unit goes to the first caller that checks, since waiters only poll. It is reserved only for a waiter that is
+starving. Source: the starvation mode of Go's ``sync.Mutex``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Waiters:
 
     @contextmanager
     def waiting(self, units: int, now: float) -> Iterator[None]:
-        """A caller on this node waits during this block."""
+        """Register a caller on this node as waiting during the block."""
         self._callers[key := object()] = Waiter(units, now, now)
         try:
             yield
@@ -40,7 +40,7 @@ class Waiters:
     def must_yield(self, spare: int, rights: int, since: float, now: float) -> bool:
         """Whether starving waiters need more than the ``spare`` units that a caller would leave of ``rights``.
 
-        Starving callers do not yield to each other here: a long line would move only as often as its head looks.
+        Starving callers do not yield to each other here: a long queue would move only as often as its head polls.
         """
         spare -= self._kept_for_askers(since, now)
         for each in self._callers.values() if now - since < STARVING_S else ():
@@ -50,7 +50,7 @@ class Waiters:
         return spare < 0
 
     def kept_for_larger(self, units: int, reachable: int, since: float, now: float) -> int:
-        """What even a starving caller of ``units`` leaves to the first larger one, if that came earlier and starves.
+        """Return the units that even a starving caller leaves for an earlier, larger request that is starving too.
 
         ``reachable`` leaves out the units of running ``hold()`` blocks, which may be waiting for this caller.
         """

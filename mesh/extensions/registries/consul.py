@@ -24,8 +24,8 @@ from mesh.transport.address import join_address, split_address
 PORT = 8500
 TLS_PORT = 8501
 TOKEN_VARIABLE = "CONSUL_HTTP_TOKEN"  # as Consul's own tools read it
-CONNECT_S = 2.0  # then the next host of the URL is tried
-ANSWER_S = 2.0  # the same, unless no host is faster
+CONNECT_S = 2.0  # connect timeout; then the next host of the URL is tried
+ANSWER_S = 2.0  # response timeout, with the same effect unless no host is faster
 ANSWER_BYTES_MAX = 32 << 20  # an instance takes about 2 kB
 META_CHARS_MAX = 512  # Consul's limit for one value
 REMOVE_AFTER_S = 60  # an expired instance stays in the catalog for this time, which is Consul's minimum
@@ -48,7 +48,7 @@ class _Instance(msgspec.Struct, rename="pascal"):
 
 
 class ConsulRegistry(Registry):
-    """The password is an ACL token. An instance belongs to the Consul agent at which it was registered."""
+    """The Consul driver. The password is an ACL token. An instance belongs to the Consul agent that registered it."""
 
     def __init__(self, url: Url) -> None:
         url.check_options("ttl")
@@ -125,8 +125,8 @@ class ConsulRegistry(Registry):
         """All requests go to one agent until it fails, and then to the next one in the URL. A second round waits for
         slow agents.
 
-        An agent that is cut off from its cluster answers with 500. Old versions do so for an unknown id too, so that
-        status is a failure of the agent only with ``must_succeed``.
+        An agent that is partitioned from its cluster answers with 500. Old versions do so for an unknown id too, so
+        that status is a failure of the agent only with ``must_succeed``.
         """
         others = len(self._addresses) - 1
         for limit_s in [*[ANSWER_S] * (others + 1), *[None] * others] if others else []:
@@ -152,7 +152,7 @@ class ConsulRegistry(Registry):
             return response.status, bytes(raw)
 
     def _refusal(self, status: int, raw: bytes) -> AdapterError:
-        """The answer is not quoted, since it may contain the token."""
+        """Build the error for a failed request. The response is not quoted, since it may contain the token."""
         if status in (401, 403):
             remedy = (
                 f"Give a token with service:write on {self._service} and node:read, in {self._url.password_variable}"

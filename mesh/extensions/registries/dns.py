@@ -19,7 +19,7 @@ FORM = "Write dns://NAME:PORT, and to ask a server of your choice add ?server=IP
 
 
 class DnsRegistry(Registry):
-    """It announces nothing, since the records are maintained elsewhere."""
+    """A read-only registry: it announces nothing, since DNS records are maintained elsewhere."""
 
     def __init__(self, url: Url) -> None:
         url.check_options("server", "ttl")

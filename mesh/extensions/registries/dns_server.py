@@ -1,4 +1,4 @@
-"""Asks DNS servers of the user's choice, which the resolver of the system cannot do."""
+"""Queries the DNS servers that a ``dns://`` URL names, which the system resolver cannot do."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dns.resolver import NXDOMAIN, NoAnswer
 
 from mesh.base.adapter_errors import AdapterError
 
-LIFETIME_S = 4.0  # for one query, with all its repetitions
+LIFETIME_S = 4.0  # timeout of one query, including retries
 
 
 async def ask(servers: Sequence[tuple[str, int]], name: str) -> list[str]:

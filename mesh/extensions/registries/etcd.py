@@ -18,11 +18,11 @@ from mesh.extensions.registries.registry import ENTRIES_MAX, Registry, RegistryE
 R = TypeVar("R", bound=Reply)
 
 FOLDER = "@nodes/"  # consensus keeps its keys below the quoted name of a mesh, which has no @
-CALL_S = 4.0  # with all repetitions; an election fits
+CALL_S = 4.0  # timeout including retries; long enough for a leader election
 
 
 class EtcdRegistry(Registry):
-    """Each request may be repeated. A lease that is granted twice is never used, and expires."""
+    """The etcd driver. Each request is safe to retry: a duplicate lease is never used, and expires."""
 
     def __init__(self, url: Url) -> None:
         url.check_options("ttl")
@@ -59,7 +59,7 @@ class EtcdRegistry(Registry):
         return self._folder + entry.node.encode()
 
     async def _renew(self, lease: int) -> bool:
-        """etcd also confirms the renewal of a lease that has expired, but without a time to live."""
+        """Renew a lease. etcd also confirms the renewal of an expired one, but without a time to live."""
         first = partial(self._cluster.connections.first, path="/v3/lease/keepalive", body={"ID": str(lease)})
         return (await self._run(lambda address, token: first(address, token=token, kind=RenewalReply))).ttl > 0
 

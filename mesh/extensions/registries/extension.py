@@ -18,13 +18,13 @@ from mesh.transport.backoff import pause_after
 from mesh.transport.base import Hint, Timer
 
 FIRST_PAUSE_S = 0.25  # doubled up to a third of the time to live: nodes that start together appear within moments
-ROUND_S = 15.0  # for one announcement and one listing
+ROUND_S = 15.0  # timeout for one announcement and one listing
 WITHDRAW_S = 2.0  # a node that stops waits this long for a registry; after that its entry expires
 AGENTS_MAX = 256  # named in an entry; further ones are left out
 
 
 class RegistriesExtension(Extension):
-    """Only a node with a registry has it. An entry that is missing from a registry removes no member."""
+    """Runs on nodes that have a registry. A member is not removed when its entry is missing from a registry."""
 
     def __init__(self) -> None:
         self.sources: Sequence[Source] = ()
@@ -58,7 +58,7 @@ class Registration:
         self._task: Timer = context.spawn(self._run(), f"registry {source.url}")
 
     async def withdraw(self) -> None:
-        """A round is not cancelled: its announcement could arrive after the withdrawal."""
+        """Remove this node's entry. A running round is not cancelled, or its announcement could arrive afterwards."""
         self._is_stopping.set()
         if self._supervisor.state != "down":
             await wait_for_event(self._has_ended, WITHDRAW_S)
@@ -101,7 +101,7 @@ class Registration:
             self._context.hint(each)
 
     def _unknown(self, hints: Sequence[Hint]) -> list[Hint]:
-        """Those that are no present member, by their id or else by their addresses."""
+        """Return the listed nodes that match no online member, by id or else by address."""
         present = [each for each in self._context.node.members() if each.state in ("alive", "suspect")]
         ids = {each.id for each in present}
         addresses = {address for each in present for address in each.addresses}

@@ -1,4 +1,4 @@
-"""What a node or a client takes from the entries of a registry. Any program may have written them."""
+"""Validates the entries of a service registry, which any program may have written, and extracts addresses to dial."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SOURCE = "registry"
 
 @dataclass(slots=True)
 class Listing:
-    """``hints``: one for each usable entry of this mesh. The other entries are counted."""
+    """The result of a lookup: one of ``hints`` for each usable entry of this mesh, and counts of the other entries."""
 
     hints: list[Hint] = field(default_factory=list)
     of_other_meshes: int = 0

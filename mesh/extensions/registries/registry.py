@@ -93,7 +93,7 @@ def to_json(entry: RegistryEntry) -> bytes:
 
 
 def from_json(raw: bytes) -> RegistryEntry:
-    """Anything else that is stored in the same place gives an entry without addresses."""
+    """Decode an entry. Any other data under the same prefix gives an entry without addresses."""
     try:
         return msgspec.json.decode(raw, type=RegistryEntry)
     except (msgspec.DecodeError, UnicodeError, RecursionError):

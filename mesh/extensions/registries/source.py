@@ -1,4 +1,4 @@
-"""A registry as ``bootstrap`` and ``join`` name it, and how a client reads it."""
+"""Resolves a registry URL or object in ``bootstrap`` or ``join``, and looks up nodes in it for clients."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ HINTS_MAX = 32  # dialled after one listing, chosen at random; a single member l
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """``url`` is shown to users. For an object of the program it is ``python:///CLASS``."""
+    """A configured registry. ``url`` is shown to users; for a ``Registry`` object it is ``python:///CLASS``."""
 
     url: Url
     create: Callable[[Url], Registry]
 
     @classmethod
     def all_of(cls, given: Iterable[object]) -> list[Source]:
-        """Raises ``InvalidUrl``, ``MissingExtra`` and ``TypeError``."""
+        """Parse the distinct registries in ``given``. Raises ``InvalidUrl``, ``MissingExtra`` and ``TypeError``."""
         return list(dict.fromkeys(map(cls._of, given)))
 
     @classmethod

@@ -34,7 +34,10 @@ ANSWER_S = 4.0  # kazoo keeps a request for as long as it has no connection
 
 
 class ZooKeeperRegistry(Registry):
-    """The ``ttl`` of the URL is the timeout of the session. With a user, only that user may access what it creates."""
+    """The ZooKeeper driver.
+
+    The ``ttl`` of the URL is the timeout of the session. With a user, only that user may access what it creates.
+    """
 
     def __init__(self, url: Url) -> None:
         url.check_options("ttl")
@@ -126,7 +129,7 @@ class ZooKeeperRegistry(Registry):
 
 
 class _LastWarning(logging.Logger):
-    """kazoo logs the cause of a failed connection, and does not raise it. Its debug lines contain the password."""
+    """Captures why a connection failed, which kazoo only logs. kazoo's debug lines contain the password."""
 
     def __init__(self) -> None:
         super().__init__("kazoo", logging.WARNING)

@@ -1,4 +1,4 @@
-"""Data that a few members store for all: the records of tasks, and blobs. The modules here are shared by both."""
+"""Code shared by the two stores that replicate each item on only a few members: task records and blobs."""
 
 from mesh.base.manifest import Manifest
 

@@ -1,4 +1,4 @@
-"""Keeps the steps of a clock on this node's disk (see ``mesh/base/clock_steps.py``)."""
+"""Persists the detected jumps (steps) of a clock, so that deadlines can be corrected (``mesh/base/clock_steps.py``)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TABLE = "clocks"
 
 
 class StoredSteps:
-    """The steps of the clock of that name. Nothing is written unless the clock is set."""
+    """The stored jumps of the clock ``name``. Nothing is written unless the clock is set."""
 
     def __init__(self, context: Context, name: str) -> None:
         self._context = context

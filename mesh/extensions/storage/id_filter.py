@@ -1,4 +1,4 @@
-"""Detects without a disk read that an id is absent, which is the usual case when a record is created.
+"""A counting Bloom filter. It detects without a disk read that an id is absent, as is usual for a new record.
 
 Source: the counting filter of Fan et al. 2000, "Summary cache", section 5.3, with one hash.
 """

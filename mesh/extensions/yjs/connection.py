@@ -1,4 +1,4 @@
-"""One client of a room: what it may do, and the messages that wait for it. It knows no socket."""
+"""A client's connection to a Yjs room: its permissions and its send queue, independent of the WebSocket library."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Socket(Protocol):
 
 
 class Connection:
-    """A client that reads too slowly is closed, and delays no other. It catches up when it reconnects."""
+    """One client. If it reads too slowly it is closed, so it delays no other, and it catches up when it reconnects."""
 
     def __init__(self, permit: Permit, queue_bytes_max: int) -> None:
         self.permit = permit

@@ -20,10 +20,11 @@ INITIAL_TRIALS = 20  # an encoding with two forms then passes for a fixed one in
 
 
 class Document:
-    """``on_edit`` receives each change of ``doc`` that ``apply`` has not made.
+    """Wraps a pycrdt document. ``on_edit`` receives each change of ``doc`` that ``apply`` has not made.
 
-    pycrdt mishandles an update that arrives before its cause: it may never apply it, omits it from ``get_update``, and
-    may omit it from events. So such updates are kept here, and are applied again with each later one.
+    pycrdt mishandles an update that arrives before one that it depends on: it may never apply it, omits it from
+    ``get_update``, and may omit it from events. So such updates are kept here, and are applied again with each later
+    one.
     """
 
     def __init__(self, on_edit: Callable[[TransactionEvent], None] = lambda event: None) -> None:
@@ -39,7 +40,6 @@ class Document:
         self._subscription = self.doc.observe(self._on_transaction)
 
     def clear(self) -> None:
-        """Replace ``doc`` with an empty one."""
         self.close()
         self._begin()
 

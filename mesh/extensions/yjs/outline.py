@@ -38,7 +38,7 @@ DEPTH_MAX = 256  # nesting depth of a plain value; pycrdt recurses without a lim
 
 
 class Outline(Decoder):
-    """Raises ``InvalidMessage``, also for content that pycrdt would damage."""
+    """The id ranges of one update. Raises ``InvalidMessage``, also for content that pycrdt would corrupt."""
 
     def __init__(self, update: bytes) -> None:
         super().__init__(update)

@@ -1,4 +1,4 @@
-"""Who is in a room: the awareness protocol of Yjs. Nothing of it is stored."""
+"""Tracks the clients that are present in a room, with the Yjs awareness protocol. Presence is not persisted."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ class _Known(NamedTuple):
 
 
 class Presence:
-    """The latest state of each client. Clients repeat every state that they receive, so only news is passed on."""
+    """The latest state of each client. Clients echo every state that they receive, so only changes are forwarded."""
 
     def __init__(self) -> None:
         self._known: dict[int, _Known] = {}
 
     def update(self, entry: Awareness, owner: object, now: float) -> bool:
-        """Record ``entry`` if it is news, and return whether it was."""
+        """Record ``entry`` if it is newer, and return whether it was."""
         known = self._known.get(entry.client)
         if known is None:
             is_news = entry.state != NULL and len(self._known) < CLIENTS_MAX

@@ -1,4 +1,4 @@
-"""In a mesh by invitation, the rights to rooms are those to their space."""
+"""Access control for Yjs rooms: in an invitation-only mesh, a room has the permissions of the space that stores it."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ RETRY_S = 1.0  # between attempts to save after a failure
 
 
 class Room:
-    """``publish`` sends a message about the presence of a client, or of all, to this room on the other nodes.
+    """A loaded room. ``publish`` sends a presence message, about one client or all, to this room on other nodes.
 
     y-websocket has no acknowledgement, so an open socket is a client's only sign that its edits are saved. When a write
     fails, ``failure`` is set and the clients are closed. The edits are kept and written again, so that the document of
@@ -325,7 +325,7 @@ class Room:
         del self._unsaved[:count]
 
     def _compact(self) -> None:
-        """Only a node that has written compacts, so that one compaction does not cause the next."""
+        """Compact the update log. Only a node that has written does so, or each compaction would cause the next."""
         with suppress(MeshError):  # nothing is lost, and the next edit reports the cause
             self._log.sweep()
             if self._log.needs_compaction:

@@ -1,4 +1,4 @@
-"""The rooms of one space on one node: admits clients, loads rooms while they are used, and feeds them from the mesh."""
+"""``Rooms`` serves the Yjs documents of a space: admits clients, loads rooms on demand, and applies remote edits."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ NAME_BYTES_MAX = 256
 READY_S = 10.0  # for the first fetch of the space; y-websocket gives up after 30 s of silence
 TICK_S = 10.0  # between keep-alive messages, and between unloads of idle rooms
 PRESENCE_QUEUE_MAX = 4096  # messages that wait to be published
-PRESENCE_S = 0.2  # between two states of a client on the mesh; a caret costs more bytes than a letter
+PRESENCE_S = 0.2  # between two states of a client on the mesh; a caret costs more bytes than a character
 
 
 class Rooms:

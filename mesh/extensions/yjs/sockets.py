@@ -1,4 +1,4 @@
-"""The WebSockets of aiohttp and ASGI in one form, and the check of the page that opens one."""
+"""Adapts aiohttp and ASGI WebSockets to one interface, and checks the ``Origin`` of their requests."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class RoomRequest:
 
 
 def read_origins(origins: Iterable[str]) -> frozenset[str]:
-    """Return them as browsers spell them. Raises ``ValueError``."""
+    """Normalise origins to the form that browsers send. Raises ``ValueError``."""
     found = set()
     for origin in [origins] if isinstance(origins, str) else origins:
         scheme, _, host = origin.lower().removesuffix("/").partition("://")
@@ -50,7 +50,7 @@ def read_origins(origins: Iterable[str]) -> frozenset[str]:
 
 
 def is_own_page(request: RoomRequest, origins: Collection[str]) -> bool:
-    """Any site can make a browser open a WebSocket here, with the user's cookies. Only browsers send an origin."""
+    """Check the origin, which only browsers send: any site can open a WebSocket here with the user's cookies."""
     origin = request.headers.get("origin")
     if origin is None or origin in origins:
         return True

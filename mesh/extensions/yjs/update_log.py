@@ -1,4 +1,4 @@
-"""The stored updates of one room: a map of registers in a space.
+"""Persists the Yjs updates of one room, as a map of registers in a space.
 
 A small update is one value under its hash. A large one has chunks under ``HASH ACTOR COUNT#INDEX``, and counts once all
 of them are there: they do not fit into one transaction.
@@ -70,7 +70,7 @@ class UpdateLog:
         return gone
 
     def rewind(self) -> None:
-        """Make all updates new again."""
+        """Mark all updates as unread."""
         self._known = {}
 
     def ignore(self, id: str) -> None:
@@ -132,7 +132,7 @@ class UpdateLog:
         self._unconfirmed.clear()
 
     def _is_abandoned(self, id: str) -> bool:
-        """Age proves nothing: the other chunks of a living writer may arrive after a cut of any length."""
+        """Whether chunks are orphaned. Age proves nothing: a live writer's other chunks may follow a long partition."""
         actor = id.split(" ")[1]
         if id in self._unconfirmed or actor == self._space.actor:
             return True

@@ -1,6 +1,6 @@
 """The messages of y-websocket, as the npm package y-protocols defines them.
 
-The decoder of pycrdt is not used, since it accepts a message that is cut short, and numbers of any length.
+The decoder of pycrdt is not used, since it accepts a truncated message, and numbers of any length.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class MessageTooLarge(Exception):
 
 
 class InvalidMessage(ValueError):
-    """Bytes that no Yjs client sends."""
+    """A malformed or unsupported Yjs message."""
 
 
 class Awareness(NamedTuple):
@@ -99,7 +99,6 @@ def decode_state_vector(payload: bytes) -> dict[int, int]:
 
 
 def encode_awareness(entries: Sequence[Awareness]) -> bytes:
-    """Return a whole message."""
     parts = [write_var_uint(len(entries))]
     for entry in entries:
         parts += [write_var_uint(entry.client), write_var_uint(entry.clock), write_message(entry.state)]

@@ -1,1 +1,1 @@
-"""The commands that run and call agents, and crews."""
+"""The commands that call agents and run them, alone or as a crew (several agent processes from one TOML file)."""

@@ -1,4 +1,4 @@
-"""Turns the words of ``task submit``, ``call`` and ``task answer`` into one value, without I/O."""
+"""Parses the command-line arguments of ``task submit``, ``call`` and ``task answer`` into one value, without I/O."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from mesh.extensions.agents.cli.schemas import BOOLEANS, Expected, WrongType
 
 NESTING_MAX = 256  # twice what a node takes, and within Python's stack
 WARNINGS_MAX = 3  # about numbers, and about nested fields: a file may have thousands of them
-READINGS_MAX = 64  # of words whose type is not known yet
+READINGS_MAX = 64  # interpretations of words whose type is not known yet
 READINGS_CHARS_MAX = 8000  # length of all of them together
 
 _PAIR = re.compile(r"([^\W\d][\w-]*(?:\.[\w-]+)*)(:?)=(.*)", re.DOTALL)
@@ -57,7 +57,7 @@ class Document:
 
 @dataclass(slots=True)
 class Reading:
-    """The value that was meant, and the warnings to print.
+    """The parsed value, and the warnings to print.
 
     ``is_guessed``: it was made from pairs without a schema. ``or_text`` is then the only word, which may be a text.
     """
@@ -70,7 +70,7 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """What a person gave: the words of the command, a file with the whole value, and files with single fields."""
+    """The user's input: command-line words, a file with the whole value, and files with single fields."""
 
     words: Sequence[str] = ()
     document: Document | None = None
@@ -204,7 +204,7 @@ def read_option(text: str, option: str, schema: Any) -> Reading:
 
 
 def _python_constant(word: str | None, value: Any, expected: Expected) -> Complaint | None:
-    """The complaint if ``word`` was read as a text, and may mean a constant. The text "False" counts as true."""
+    """Return a warning if ``word`` was read as a string but may mean a constant. The string "False" is truthy."""
     meant = {"True": "true", "False": "false", "None": "null"}.get(word or "")
     if meant is None or value != word or not expected.fits(parse(meant)):
         return None
@@ -212,7 +212,7 @@ def _python_constant(word: str | None, value: Any, expected: Expected) -> Compla
 
 
 def _base64(word: str | None, value: Any, expected: Expected) -> Complaint | None:
-    """The complaint if a node would decode ``word``, which may mean its own bytes: "paid" is valid Base64."""
+    """Return a warning if a node would decode ``word``, which may mean its own bytes: "paid" is valid Base64."""
     if not word or value != word or not expected.is_bytes:
         return None
     return f"{word!r:.80} is a string, which is decoded as Base64 for bytes", """write '{"$bytes": "BASE64"}'"""
@@ -254,7 +254,7 @@ def _loses_digits(number: Number) -> bool:
 
 
 def _read_value(text: str, source: str, bare: Expected | None) -> Any:
-    """JSON or else a text, unless that cannot be what is expected: 2024 for a text, or "yes" for a boolean."""
+    """Parse as JSON or else as a string, unless the schema decides: 2024 may be a string, and "yes" a boolean."""
     value = read_json(text, source) if text.lstrip().startswith("{") else parse(text, Number)
     if bare is None or value is None or isinstance(value, dict | list) or bare.fits(value):
         return value

@@ -112,7 +112,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
 
 
 def _folder_of_paired_crew(folder: Path | None, given: dict[str, Any]) -> Path:
-    """The folder for its data directories. This refuses what each of its nodes would refuse at each restart."""
+    """Return the parent of the crew's data directories. Rejects options that would fail each node at each restart."""
     from mesh.control.paired_mesh import paired_mesh
 
     if given["secret_file"] or given["invite"] or given["is_open"]:
@@ -241,7 +241,7 @@ def pool(action: str, namespace: str, data: Path | None, mesh: str | None, as_js
 
 
 def _versions_in_pool(nodes: dict[str, list[str]]) -> str:
-    """The nodes are named only if their versions differ."""
+    """Format the versions of a pool. The nodes are named only if their versions differ."""
     if len(nodes) == 1:
         return next(iter(nodes))
     return "; ".join(f"{version} on {', '.join(sorted(names))}" for version, names in sorted(nodes.items()))

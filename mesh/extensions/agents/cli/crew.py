@@ -103,7 +103,7 @@ class Member:
                     print(text)
 
     async def _next_line(self, output: asyncio.StreamReader) -> bytes:
-        """Empty at the end of ``output``. Of a line over ``LINE_BYTES_MAX`` only the last part is left."""
+        """Read a line, or nothing at EOF. A line over ``LINE_BYTES_MAX`` loses all but its last part."""
         while True:
             try:
                 return await output.readline()
@@ -220,7 +220,7 @@ async def run(
 
 
 async def _report_when_started(members: list[Member], directories: Mapping[str, Path]) -> None:
-    """The crew is ready when each node answers. One that fails is restarted, and does not hold up the others."""
+    """Report readiness once each node responds. One that fails is restarted, and does not delay the others."""
     members = [member for member in members if member.name in directories]
 
     def reload() -> None:

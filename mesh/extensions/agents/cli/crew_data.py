@@ -1,4 +1,4 @@
-"""The data directories of a crew, and what becomes of them when ``count`` changes."""
+"""Assigns data directories to the processes of a crew (see ``crew``), also after an agent's ``count`` has changed."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HANDED_OVER = "handed-over"  # a file in a data directory: the crew has all its 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """``renamed``: the former name of a node, by its new name. ``leaving``: the agent of each node that is too many."""
+    """What a new ``count`` changes. ``renamed``: old node names by new name. ``leaving``: agents by surplus node."""
 
     renamed: dict[str, str]
     leaving: dict[str, str]

@@ -1,4 +1,4 @@
-"""Reads and checks the TOML file of a crew."""
+"""Reads and validates the TOML file of a crew: a group of agent processes that ``gossamer run`` supervises."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def read_crew(path: Path) -> Crew:
 
 
 def _warn_of_unused_keys(crew: Crew, path: Path) -> None:
-    """They look like restrictions, and restrict nothing."""
+    """Warn of keys that look like restrictions, but have no effect in this topology."""
     if crew.center is not None and crew.topology != "star":
         complain(f"{path}: center has no effect with the topology {crew.topology}", 'write topology = "star"')
     if crew.topology != "layers" and any(role.layer or role.gateway for role in crew.agents.values()):

@@ -1,4 +1,4 @@
-"""Runs a node that a lower ``count`` has removed from its crew, until the crew has its data."""
+"""Scales a crew down (see ``crew``): runs a surplus node until it has handed its data over to the remaining ones."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from mesh.extensions.agents.cli.crew_joining import addresses_of
 from mesh.extensions.agents.cli.crew_settings import NodeSettings
 from mesh.extensions.records.extension import RecordsExtension
 
-CREW_S = 600.0  # for the first node of the crew, whose program may load a large model
-MEMBERS_S = 60.0  # for each further stage
+CREW_S = 600.0  # timeout for the crew's first node, whose program may load a large model
+MEMBERS_S = 60.0  # timeout for each further stage
 POLL_S = 0.05  # the conditions have no event: other processes and several parts of the node change them
 _REMEDY = "its data is unchanged, and it tries again when the crew starts again"
 

@@ -1,4 +1,4 @@
-"""Lets the nodes of a crew find each other without discovery: each one joins those that already run."""
+"""Connects the processes of a crew (see ``crew``) without discovery: each one joins those that already run."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from mesh.control.errors import ControlError
 from mesh.extensions.agents.cli.crew_settings import NodeSettings
 from mesh.transport.system.files import folder_lock
 
-JOINED_MAX = 3  # they introduce the other members
-STATUS_S = 5.0  # for the answer of a busy node
-TURN_S = 120.0  # for all nodes before this one: 256 of them, at 0.4 s each
+JOINED_MAX = 3  # nodes to join; they introduce the other members
+STATUS_S = 5.0  # timeout for the status of a busy node
+TURN_S = 120.0  # timeout for all nodes before this one: 256 of them, at 0.4 s each
 POLL_S = 0.02
 
 

@@ -1,4 +1,4 @@
-"""What a crew passes to each of its processes, in environment variables."""
+"""The settings that the supervisor in ``crew`` passes to each agent process, in environment variables."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _TIME = "$toml"  # marks the dates and times of TOML, which JSON lacks
 
 @dataclass(frozen=True, slots=True)
 class AgentSettings:
-    """What the crew's file sets of an agent."""
+    """The settings of one agent in the crew's TOML file."""
 
     name: str
     namespace: str
@@ -57,6 +57,6 @@ class NodeSettings:
 
     @classmethod
     def take(cls) -> NodeSettings | None:
-        """Those of this process, if it belongs to a crew. Its own children do not inherit them."""
+        """Return the settings of this process if it belongs to a crew. Its child processes do not inherit them."""
         text = os.environ.pop(NODE_VARIABLE, None)
         return None if text is None else cls(**json.loads(text))

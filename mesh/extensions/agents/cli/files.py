@@ -1,4 +1,4 @@
-"""Reads the files, and the standard input, that hold arguments."""
+"""Reads the arguments of a call or task from ``--file`` and from standard input."""
 
 from __future__ import annotations
 

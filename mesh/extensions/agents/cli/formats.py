@@ -1,4 +1,4 @@
-"""Texts that stand for another type, by the ``format`` of their JSON schema."""
+"""Parses command-line strings whose JSON schema has a ``format``, such as dates and times."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import msgspec
 
 
 class Format(NamedTuple):
-    """``read`` takes the forms that people type, which are more than a node takes."""
+    """One string format. ``read`` accepts the spellings that people type, which are more than a node accepts."""
 
     cls: type
     read: Callable[[str], Any]

@@ -1,4 +1,4 @@
-"""What the listed agents offer under a name that a person typed."""
+"""Looks up a task or capability name for the command line: its argument schema, or a suggestion if it is unknown."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ class Offers:
 
     @classmethod
     def ask(cls, client: Any, kind: Kind, namespace: str, agent: str | None = None) -> Offers:
-        """Ask the node of ``client``."""
+        """Fetch the list of agents through ``client``."""
         return cls(client.ask("agents", all_versions=True), kind, namespace, agent)
 
     def of_agent(self, agent: str | None) -> Offers:
-        """Only those of the agents with this name. None means all."""
+        """Return the offers of the agents with this name, or of all agents for None."""
         return Offers(self._all, self._kind, self._namespace, agent)
 
     def _offers(self) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -48,7 +48,7 @@ class Offers:
         return Expected.of(*(offer["arguments"] for offer in named if not version or offer["version"] == version))
 
     def remedy(self, name: str) -> str:
-        """What was probably meant by a name that no agent offers."""
+        """Return a suggestion for a name that no agent offers."""
         other, text = _OTHER[self._kind]
         here = [each for each in self._all if each["namespace"] == self._namespace]
         if self._agent is not None and here and not self._agents:

@@ -91,7 +91,6 @@ class Supervisor:
         self.over = asyncio.Event()  # a signal has arrived
 
     async def start(self, arguments: Sequence[str], environment: dict[str, str]) -> ChildProcess:
-        """Start Python with ``arguments``."""
         raise NotImplementedError
 
     async def wait_for_restart(self, process: asyncio.subprocess.Process) -> bool:

@@ -1,4 +1,4 @@
-"""``gossamer call`` with ``--join``. The client knows which calls it may repeat at another member."""
+"""Runs ``gossamer call --join`` through a ``Client``, which knows which calls it may retry at another member."""
 
 from __future__ import annotations
 

@@ -86,7 +86,6 @@ class Expected:
 
     @property
     def required(self) -> list[str]:
-        """The fields that every option needs."""
         lists = [found if isinstance(found := each.get("required"), list) else [] for each, _ in self._objects]
         return [name for name in self.fields or () if all(name in each for each in lists)]
 
@@ -102,7 +101,6 @@ class Expected:
         return fields[0] if self.is_parameters and len(fields) == 1 else None
 
     def field(self, name: str) -> Expected:
-        """What is expected of one field."""
         return self._of_parts(
             (field, root) for option, root in self._objects for field in field_options([option], name, root)
         )
@@ -118,7 +116,6 @@ class Expected:
 
     @property
     def items(self) -> Expected:
-        """What is expected of the items of an array."""
         return self._of_parts((each.get("items"), root) for each, root in self.options if "array" in kinds_of(each))
 
     def item(self, at: int) -> Expected:
@@ -190,7 +187,7 @@ class Expected:
 
 
 def _readings(text: str) -> Iterator[Any]:
-    """What a person may mean by ``text`` beyond JSON, the most literal meaning first."""
+    """Return the non-JSON interpretations of ``text``, the most literal one first."""
     yield text
     yield text.strip()
     word = text.strip().lower()

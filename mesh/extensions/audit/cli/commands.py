@@ -103,7 +103,7 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
 
 
 def _until_refused(lines: Iterator[str | bytes], reasons: list[str]) -> Iterator[str | bytes]:
-    """The lines that the node can give. Why it has no more is added to ``reasons``."""
+    """Yield the lines that the node sends. If it ends with an error, the reason is added to ``reasons``."""
     try:
         yield from lines
     except Refused as refused:
@@ -158,7 +158,7 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
 
 
 def _word(value: str | int) -> str:
-    """Quoted if it could pass for further fields."""
+    """Format a field's value, in quotes if it could be mistaken for further fields."""
     return json.dumps(value, ensure_ascii=False) if {*str(value)} & {*' ="'} else str(value)
 
 

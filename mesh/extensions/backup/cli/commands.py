@@ -136,7 +136,7 @@ def _working() -> Iterator[ProgressLine]:
 
 
 def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
-    """A running node is asked only for its name, so it may be too old for this command, or hang."""
+    """Find the directories to back up. A running node may be old or hung, so it is asked only for its name."""
     from mesh.control.data_directories import stopped_directory
     from mesh.core.directory_copy import is_data_directory
     from mesh.extensions.backup.local import directories_in

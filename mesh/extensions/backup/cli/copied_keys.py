@@ -1,4 +1,4 @@
-"""What ``gossamer admin close`` reports about backups."""
+"""Warns in ``gossamer admin close`` about members whose private keys were copied by a backup."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ RENEW = (
 
 
 def warn_of_copied_keys(client: Any) -> None:
-    """A key that was copied with the secret stays valid, and now has the rights of its invitation."""
+    """Warn that a key copied under the shared secret stays valid, and now has the rights of its invitation."""
     try:
         answer = client.ask("backup.key-copies")
     except ControlError as failed:

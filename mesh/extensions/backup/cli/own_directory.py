@@ -54,7 +54,7 @@ def _opened(file: Path, data: Path) -> Iterator[BackupReader]:
 
 
 def _choose(reader: BackupReader, member: str | None, options: UpOptions, name: str) -> BackupMember:
-    """Several nodes may be started with one file, and must not become copies of one member."""
+    """Choose the member to restore. Nodes that start from one file must not become copies of the same member."""
     backup = reader.backup
     if member is not None:
         return choose_member(backup, member)

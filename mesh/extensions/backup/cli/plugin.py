@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class RestorePlugin(Plugin):
-    """A service keeps its options, so the backup is read only if the data directory has no node yet."""
+    """Restores only into a data directory without a node, since a service repeats its options at each start."""
 
     options = (
         click.option(

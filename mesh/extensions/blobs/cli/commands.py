@@ -1,4 +1,4 @@
-"""The command for large values. Slow imports are deferred, so that help answers at once."""
+"""``gossamer blob``. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from mesh.cli.output.printer import Output
 if TYPE_CHECKING:
     from mesh.control.connection import Client
 
-PUT_WAIT_S = 86_400.0  # for a file of any size
+PUT_WAIT_S = 86_400.0  # timeout for a file of any size
 DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow
 STDIN = Path("-")
 
@@ -93,7 +93,7 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
 
 
 def _is_stream(file: Path) -> bool:
-    """Whether it can be read only once, or only here: under the name of a descriptor, the node would find its own."""
+    """Whether the file can be read only once, or only by this process, as with the path of a file descriptor."""
     from mesh.extensions.blobs.temporary import descriptor_of
 
     return file.is_fifo() or descriptor_of(file) is not None

@@ -1,4 +1,4 @@
-"""``gossamer blob`` with ``--join``. The member cannot read this machine's files, and another one can continue."""
+"""Runs ``gossamer blob --join`` through a ``Client``, which can fail over, and sends the files a member cannot read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``gossamer bridge``: a member that runs one route."""
+"""``gossamer bridge``: runs a node that forwards messages between a broker and the mesh, in one direction."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ async def _start(options: UpOptions) -> Node:
 
 @asynccontextmanager
 async def _shown_on_page(node: Node, own: OwnNode, over: asyncio.Event) -> AsyncIterator[None]:
-    """A page reads a control socket. This one is not announced, so commands still find the node beside the bridge."""
+    """Serve a control socket for the live page. It is not announced, so commands still find the local node."""
     with TemporaryDirectory(prefix="gossamer-bridge-") as folder:
         server = ControlServer(node, Path(folder), leave=over.set, version=own_version())
         try:

@@ -1,4 +1,4 @@
-"""``gossamer routes``."""
+"""``gossamer routes``: lists the broker routes of all members, and dismisses stopped ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the two processes of ``run --folder`` share: the supervisor, and the node that it starts for each version."""
+"""The messages and files that the supervisor of ``gossamer run --folder`` shares with its child process, the node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Failure(Struct, frozen=True):
 
 
 class Assignment(Struct, frozen=True):
-    """From the supervisor. Without ``head``, the node runs no agents. It does not try the push of ``failure`` again."""
+    """The supervisor's order to run ``head``, or no agents without one. The push of ``failure`` is not retried."""
 
     member: Member
     head: Head | None
@@ -41,13 +41,13 @@ class Assignment(Struct, frozen=True):
 
     @staticmethod
     def take() -> Assignment | None:
-        """That of this process, if a supervisor has started it. Its own children do not inherit it."""
+        """Return this process's assignment, if a supervisor started it. Its child processes do not inherit it."""
         text = os.environ.pop(ASSIGNMENT_VARIABLE, None)
         return None if text is None else msgspec.json.decode(text, type=Assignment)
 
 
 class Report(Struct, frozen=True):
-    """From the node. ``fetched`` is a newer version that is complete on disk, and ``error`` why it could not start."""
+    """The node's report to its supervisor: a newer version ``fetched`` to disk, or the ``error`` of its start."""
 
     is_ready: bool = False
     fetched: Head | None = None

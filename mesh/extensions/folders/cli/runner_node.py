@@ -1,4 +1,4 @@
-"""The node's process of ``run --folder``: it runs one version, and fetches the next one for its supervisor."""
+"""The child process of ``gossamer run --folder``: a node that runs one version of the code, and fetches the next."""
 
 from __future__ import annotations
 
@@ -71,10 +71,10 @@ def _agents_in(file: Path, directory: Path) -> tuple[Agent, ...]:
 
 
 def _describe(failed: BaseException, directory: Path | None) -> str:
-    """One line for the user who has pushed, with the innermost place in the pushed code."""
+    """Describe an error in one line for the user who pushed, with its innermost location in the pushed code."""
     text = failed.text if isinstance(failed, ControlError) else f"{type(failed).__name__}: {failed}"
     if isinstance(failed, SyntaxError):
-        return _shorten(text)  # it has its place
+        return _shorten(text)  # the text already has the location
     for frame in reversed(traceback.extract_tb(failed.__traceback__)):
         if directory is not None and Path(frame.filename).is_relative_to(directory):
             text += f" ({Path(frame.filename).relative_to(directory)}, line {frame.lineno})"
@@ -121,7 +121,7 @@ class RunnerPlugin(Plugin):
             task.cancel()
 
     async def _confirm_start(self, node: Node, head: Head) -> None:
-        """A warm-up may take any time, since the node takes further pushes meanwhile."""
+        """Wait for the agents to start. There is no timeout, since the node accepts further pushes meanwhile."""
         for agent in [*AgentsExtension.of(node).host.runners.values()]:
             error = await agent.wait_for_start()
             # A good version repeats its warm-up as usual: after a reboot, its database may start later than it does.

@@ -42,7 +42,7 @@ from mesh.transport.system.tied_processes import TiedProcess
 
 LOAD_S = 120.0  # guess: for imports. The node is offline meanwhile, so a hanging one must not last
 PAUSES_S = (0.0, 5.0, 15.0, 60.0, 300.0)  # before the good version is started again, by the failures in a row
-STABLE_S = 60.0  # a process that lasts this long ends such a row
+STABLE_S = 60.0  # a process that lasts this long resets the failure count
 
 
 def run(file: Path, folder: str, given: Mapping[str, Any], arguments: Sequence[str], is_checked: bool) -> int:
@@ -173,7 +173,7 @@ class FolderSupervisor(Supervisor):
         return report.error or _describe_exit(process)
 
     async def _next_report(self, timeout_s: float | None) -> Report:
-        """An empty one if the process has ended."""
+        """Return the node's next report, or an empty one if its process has ended."""
         async with asyncio.timeout(timeout_s):
             line = await self._process.receive()
         return msgspec.json.decode(line, type=Report) if line else Report()

@@ -1,4 +1,4 @@
-"""Ways to reach an agent, all with the same six methods: on the mesh, in this process, or by A2A.
+"""Backends: one interface for talking to an agent, whether it runs on the mesh, in this process, or behind A2A.
 
 ``base`` defines their interface, ``remote`` is a conversation over any of them, and ``suite`` has the tests that each
 one passes. Further backends may be defined in any package. ``imported`` makes an agent of a server outside.

@@ -1,4 +1,4 @@
-"""What a conversation saves about imported A2A agents, so that any node that imports them can continue it."""
+"""The saved state of a conversation with imported A2A agents, with which any importing node can continue it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Explains the HTTP errors of imported servers."""
+"""Turns the HTTP error responses of imported MCP and A2A servers into error messages without secrets."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ BODY_CHARS_MAX = 300  # length of a body, in the text of an error
 
 
 def explain_response(response: Any, body: bytes, *, has_token: bool) -> str:
-    """Say what an error response of httpx or httpx2 means, with the beginning of its body.
+    """Describe an error response of httpx or httpx2, with the beginning of its body.
 
     All members can read that text, so the token and the query are removed from a body that repeats them.
     """

@@ -1,4 +1,4 @@
-"""The agent that stands for a server outside of the mesh: it stays connected, and offers what the server offers now."""
+"""A proxy agent for an external MCP or A2A server. It stays connected, and offers the server's current tools."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from mesh.extensions.gateway.backends.tool_list import Tool, TooManyTools, fitti
 from mesh.extensions.gateway.base.external_functions import add_function, as_word, as_words
 from mesh.transport.backoff import Backoff
 
-ANSWER_S = 60.0  # for a connection or a list of tools: a command may have to install its server first
-CLOSE_S = 10.0  # for closing a connection, which may have to kill a process; it is then cancelled
+ANSWER_S = 60.0  # timeout for a connection or a list of tools: a command may have to install its server first
+CLOSE_S = 10.0  # timeout for closing a connection, which may have to kill a process; it is then cancelled
 CHECK_S = 30.0  # how often the tools are listed, for servers that announce neither changes nor their end
 GAP_S = 0.2  # the shortest time between two such checks, however often a server announces changes
 REFUSALS_S = 1.0  # how long a lost session stays open, so that running calls are refused, too, and can be repeated
@@ -79,7 +79,7 @@ class Connection(ABC):
 
 
 class Imported:
-    """Keeps an agent in step with a server. ``connect`` opens a connection, and ``where`` names the server in errors.
+    """Keeps an agent in sync with a server. ``connect`` opens a connection, and ``where`` names the server in errors.
 
     While the server cannot be used, the agent is "disconnected" and its ``problem`` has the cause.
     """
@@ -296,7 +296,7 @@ async def _held(connecting: AbstractAsyncContextManager[Connection]) -> AsyncIte
 
 
 def cause_of(failed: BaseException) -> str:
-    """Say in one line why a server cannot be used. Libraries wrap the cause in groups and in errors of their own."""
+    """Return in one line why a server cannot be used. Libraries wrap the cause in groups and in errors of their own."""
     while isinstance(failed, BaseExceptionGroup):
         failed = failed.exceptions[0]
     text = str(failed) or ("it did not answer in time" if isinstance(failed, TimeoutError) else type(failed).__name__)

@@ -1,4 +1,4 @@
-"""Agents that are functions of this process: for tests, and for programs that begin without a mesh."""
+"""The backend for agents that are functions of this process: for tests, and for programs without a mesh."""
 
 from __future__ import annotations
 

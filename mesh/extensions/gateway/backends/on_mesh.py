@@ -1,4 +1,4 @@
-"""Agents of the mesh, wherever they run."""
+"""The backend with which ``Remote`` talks to agents of the mesh, on any node."""
 
 from __future__ import annotations
 

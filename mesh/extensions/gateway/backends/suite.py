@@ -1,4 +1,4 @@
-"""The tests that each backend passes. For one of your own:
+"""The conformance tests for backends. To run them on your own:
 
 SUITE=mesh.extensions.gateway.backends.suite
 pytest -p $SUITE --pyargs $SUITE --backend package:Class
@@ -51,7 +51,6 @@ def partner() -> Agent:
 
 
 async def heard(parts: Any, context: str) -> str:
-    """Return the partner's answer."""
     texts = [each.text or "" for each in parts]
     if "fail" in texts:
         raise ValueError("out of tea")

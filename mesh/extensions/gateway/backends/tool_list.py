@@ -1,4 +1,4 @@
-"""The tools or skills of a server outside of the mesh, and how they fit into the directory of agents."""
+"""Shortens the tool list of an external MCP or A2A server until it fits the size limits of the agent directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Functions outside of the mesh as functions of an agent, described by their JSON schema."""
+"""Wraps the tools of external servers, which JSON schemas describe, as capabilities of an agent."""
 
 from __future__ import annotations
 

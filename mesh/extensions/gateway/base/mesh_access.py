@@ -1,4 +1,4 @@
-"""One caller's access to the mesh: the capabilities of its namespace, and its own tasks."""
+"""The interface through which a gateway acts for a client, limited to that client's namespace and its own tasks."""
 
 from __future__ import annotations
 
@@ -202,7 +202,7 @@ class NodeAccess:
         agents = self._available()
         admitting = filter(self.admits, agents)
         capabilities = ((agent.name, agent.tags, each) for agent in admitting for each in agent.capabilities.values())
-        # This includes agents that are away, or a task would be offered while only its older copies run.
+        # This includes agents that are offline, or a task would be offered while only its older copies run.
         hidden = () if self.scope.caller is None else internal_names(_tasks_of(self._in_scope()))
         return all_offers(capabilities, _tasks_of(agents), hidden)
 
@@ -232,7 +232,7 @@ class NodeAccess:
         return not own or not own.isdisjoint(agent.callers)
 
     def _available(self) -> list[AgentRecord]:
-        """A copy of an agent that is not ready counts only if no copy is: a new version may still warm up."""
+        """Select the agents to offer. An unready copy counts only if none is ready: a new version may be warming up."""
         active = [each for each in self.agents() if not each.stale and each.state == "active"]
         ready = {each.name for each in active if each.ready}
         return [each for each in active if each.ready or each.name not in ready]
@@ -462,5 +462,5 @@ def the_one(offers: Mapping[str, Offer], name: str) -> Offer:
 
 
 def _order(version: str) -> tuple[tuple[int, str], ...]:
-    """``1.10`` is newer than ``1.9``."""
+    """Return the sort key of a version, in which ``1.10`` is newer than ``1.9``."""
     return tuple((int(part), "") if part.isdecimal() else (-1, part) for part in version.split("."))

@@ -28,7 +28,7 @@ def was_shown(task: TaskHandle, question: str) -> bool:
 
 
 async def note_question(task: TaskHandle, question: str) -> None:
-    """Call this before the question is sent to the caller. If it fails, the caller has to read the task again."""
+    """Record a question as shown, before it is sent. If this fails, the caller has to read the task again."""
     if not was_shown(task, question):
         with suppress(MeshError):
             await task.note(_note_for(question), True)

@@ -22,7 +22,7 @@ class Stopped(Exception):
 
 
 class Stopping:
-    """The waits of one server's requests. The server limits their number."""
+    """Cancels the waiting requests of one server at shutdown. The server limits their number."""
 
     def __init__(self) -> None:
         self._open: dict[asyncio.Timeout, float] = {}  # each with its ``grace_s``
@@ -34,7 +34,7 @@ class Stopping:
         return self._since is not None
 
     def begin(self) -> None:
-        """The server stops."""
+        """Start the grace period of all open requests."""
         if self._since is None:
             self._since = asyncio.get_running_loop().time()
             for timeout, grace_s in self._open.items():

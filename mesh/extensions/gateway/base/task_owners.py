@@ -1,4 +1,4 @@
-"""Which external caller a task belongs to, and who may see it."""
+"""Access control for tasks at gateways: records which external caller owns a task, and decides who may see it."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def origin_in(about: Any) -> Origin | None:
 
 
 class Scope(msgspec.Struct, frozen=True):
-    """Who asks, and for which agent ("" for any).
+    """The caller of a request, and the agent that it addresses ("" for any).
 
     ``caller`` is None for a member of the mesh. ``is_known`` is false at a gateway that admits everyone.
     ``former_name`` is the name of this caller in tasks of format 2, if that differs.
@@ -60,7 +60,7 @@ class Scope(msgspec.Struct, frozen=True):
         return self.caller is None or not self.is_known
 
     def may_see(self, namespace: str, agent: str | None, origin: Origin | None) -> bool:
-        """Whether a task of this namespace, for this agent and of this origin exists for the one who asks."""
+        """Whether a task of this namespace, for this agent and of this origin is visible to this caller."""
         addressed = agent if origin is None else origin.agent
         if namespace != self.namespace or (self.agent and addressed and addressed != self.agent):
             return False

@@ -47,7 +47,7 @@ class Gateways:
 
     @classmethod
     def read(cls, given: Mapping[str, Any]) -> Gateways:
-        """Read its values among the options of a command."""
+        """Read the gateway settings from the options of a command."""
         return cls(**{field.name: given[field.name] for field in fields(cls) if field.name in given})
 
     @property

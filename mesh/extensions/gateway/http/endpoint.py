@@ -1,4 +1,4 @@
-"""One address of a gateway: its TLS, its access rules and its application."""
+"""The base class of the A2A and MCP gateways: a listening address with its TLS, access rules and ASGI application."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class Oidc(IssuedTokens):
         return None
 
     def _name_in(self, claims: Mapping[str, Any]) -> str:
-        """Raises ``jwt.PyJWTError`` for a value that all users without a name would share."""
+        """Return the caller's name. Raises ``jwt.PyJWTError`` for a value that all unnamed users would share."""
         value = claims[self._claim]
         if isinstance(value, bool) or not str(value).strip("[]{}' \t\r\n"):
             raise jwt.InvalidTokenError(f"its claim {self._claim!r} is {value!r:.20}, which names no caller")

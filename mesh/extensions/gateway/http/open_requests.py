@@ -8,7 +8,7 @@ from mesh.extensions.http.admission import Admission
 
 
 class OpenRequests(Extension):
-    """``admissions`` has one entry for each gateway that listens."""
+    """Counts open requests. ``admissions`` has one entry for each gateway that listens."""
 
     def __init__(self) -> None:
         self.admissions: list[Admission] = []

@@ -1,5 +1,4 @@
-"""Checks addresses that clients name before the gateway connects to them: never this machine or its network, unless
-they are allowed by name.
+"""Prevents server-side request forgery (SSRF): gateways connect to private addresses only if these are allowed.
 
 A name is resolved once, all of its addresses are checked, and only those are dialled. This prevents DNS rebinding.
 """
@@ -110,7 +109,7 @@ class Outbound:
 
 @functools.cache
 def _public_authorities(http: ModuleType) -> Any:
-    """Reading them blocks the event loop, so it is not repeated for each connection."""
+    """Load the public certificate authorities only once, since that blocks the event loop."""
     return http.create_ssl_context(trust_env=False)
 
 
@@ -143,7 +142,7 @@ def without_secrets(url: str) -> str:
 
 
 def explain_status(status: int, *, has_token: bool) -> str:
-    """Say what an error status of an imported server means."""
+    """Describe an HTTP error status of an imported server."""
     if status in (401, 403):
         return (
             f"it refuses the token (HTTP {status})" if has_token else f"it refuses access (HTTP {status}): give token="
@@ -152,7 +151,7 @@ def explain_status(status: int, *, has_token: bool) -> str:
 
 
 def explain_network(failed: Exception) -> str:
-    """Say what an error of httpx or httpx2 means."""
+    """Describe a network error of httpx or httpx2."""
     return f"the connection to it failed: {str(failed) or type(failed).__name__}"
 
 

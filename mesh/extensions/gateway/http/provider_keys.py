@@ -1,4 +1,4 @@
-"""The signing keys that an OpenID Connect provider publishes, and how long they are trusted."""
+"""Fetches and caches the signing keys (JWKS) of an OpenID Connect provider, and limits how long they are trusted."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class ProviderKeys:
 
     @property
     def trusted(self) -> list[Key]:
-        """The keys that count now."""
+        """The keys that are trusted now."""
         return self._keys if time.monotonic() - self._fetched_at < TRUST_S else []
 
     async def current(self) -> list[Key]:
@@ -99,7 +99,7 @@ def is_same_issuer(one: object, other: str) -> bool:
 
 
 def is_protected(url: str) -> bool:
-    """Whether no other machine can replace what ``url`` answers."""
+    """Whether responses from ``url`` are safe from tampering by other machines."""
     parts = urlsplit(url)
     return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(parts.netloc))
 

@@ -1,4 +1,4 @@
-"""The span of a request to a gateway. It continues the trace in the client's W3C headers."""
+"""Creates a tracing span for each gateway request. It continues the trace in the client's W3C headers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class _NodeSpans(Extension):
 
 
 def request_span(node: CoreNode, name: str, headers: Iterable[tuple[str, Any]]) -> Span | None:
-    """None until the node has run. Invalid headers begin a new trace, as the standard asks."""
+    """Return a span, or None before the node has run. Invalid headers begin a new trace, as the standard asks."""
     spans = _NodeSpans.of(node).spans
     return None if spans is None else spans.span("gateway", name, _parent_in(headers))
 
@@ -41,7 +41,7 @@ def tool_span(name: str, meta: Mapping[str, Any] | None) -> AbstractContextManag
 
 
 def _parent_in(fields: Iterable[tuple[str, Any]]) -> Parent | None:
-    """Several lines of one header are one list. That is valid for ``tracestate`` only."""
+    """Read the parent span from the headers. Repeated lines form a list, which is valid only for ``tracestate``."""
     lines: dict[str, list[str]] = {"traceparent": [], "tracestate": []}
     for name, value in fields:
         if name in lines:

@@ -67,7 +67,6 @@ def listen(address: str) -> socket.socket:
 
 
 def address_of(listening: socket.socket) -> str:
-    """Return the socket's address, as ``HOST:PORT``."""
     host, port = listening.getsockname()[:2]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -1,1 +1,1 @@
-"""What the options of HTTP servers share."""
+"""The command-line options that the HTTP servers share."""

@@ -35,7 +35,7 @@ class ServerOptions:
 
     @classmethod
     def read(cls, options: Mapping[str, Any]) -> Self:
-        """Read its values in ``options``. Raises ``Misused``."""
+        """Read the server's settings from ``options``. Raises ``Misused``."""
         prefix = cls.option.removeprefix("--")
         given = {field.name: options.get(f"{prefix}_{field.name}", field.default) for field in fields(cls)[1:]}
         if (address := options.get(prefix, None)) is None:

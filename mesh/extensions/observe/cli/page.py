@@ -1,4 +1,4 @@
-"""Opens the page of ``gossamer up --web``, ``gossamer web`` and ``gossamer demo --web``."""
+"""Starts the web server of the live page, for ``gossamer up --web``, ``gossamer web`` and ``gossamer demo --web``."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
 
 
 def _web_options(*, is_alone: bool) -> list[Callable[[Any], Any]]:
-    """``is_alone``: the command has no other subject, so they need no prefix."""
+    """Declare the page's options. With ``is_alone`` the command serves only the page, so they need no prefix."""
     address = click.option(
         *(["--listen"] if is_alone else []),
         "--web",

@@ -1,4 +1,4 @@
-"""The control requests about metrics."""
+"""The requests with which commands and the live page read metrics from a node."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ class NodeCollector(Collector):
 
 
 def prometheus_text(metrics: Metrics, may_see: Callable[[str], bool] = lambda namespace: True) -> str:
-    """Version 0.0.4 of the format."""
+    """Render the metrics in version 0.0.4 of the Prometheus text format."""
     return generate_latest(NodeCollector(metrics, may_see)).decode()
 
 
@@ -51,5 +51,5 @@ def _family(name: str, metric: Metric, may_see: Callable[[str], bool]) -> Family
 
 
 def _encodable(labels: Iterable[str]) -> list[str]:
-    """A name from the operating system may have surrogates, which UTF-8 cannot encode."""
+    """Escape surrogates, which a name from the operating system may have and UTF-8 cannot encode."""
     return [each.encode(errors="backslashreplace").decode() for each in labels]

@@ -88,12 +88,12 @@ class MetricsExtension(Extension):
         self._history.add(read_figures(self.context.metrics), self.context.clock())
 
     async def _on_history(self, request: Request[int]) -> dict[str, Any]:
-        """The age of the last point is sent, and not its time, since the clocks of two members may differ."""
+        """Return the history with the age of its last point instead of a time, since members' clocks may differ."""
         age_ms = int((self.context.clock() - self._history.end_s) * 1000)
         return {"age_ms": age_ms, "series": self._history.series(min(max(1, request.body), POINTS_MAX))}
 
     async def _on_agents(self, request: Request[None]) -> list[dict[str, Any]]:
-        """The attempts of a task count as the calls of an agent without a name."""
+        """Return the call metrics. The attempts of a task count as the calls of an agent without a name."""
         metrics = self.context.metrics
         response_time = metrics.declared.get("agent_response_time_seconds")
         if response_time is None:

@@ -1,4 +1,4 @@
-"""The last hour of a few figures of one node, for charts."""
+"""Keeps one hour of time series for a few metrics of this node, for the charts of the live page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Picks the figures of the charts out of all metrics of a node."""
+"""Samples the metrics that the charts of the live page show."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from mesh.extensions.observe.metrics.history import Reading
 
 
 def read_figures(metrics: Metrics) -> Reading:
-    """Their values now."""
     read = metrics.read
 
     def finished(state: str) -> Any:

@@ -20,8 +20,8 @@ from mesh.extensions.observe.tracing.extension import LATEST, LISTED_MAX, SPANS,
 from mesh.messaging.content.spans import LEFT_OUT, Parent
 from mesh.transport.identity import NodeId
 
-ANSWER_S = 3.0  # for all members together
-ASKED_MAX = 64  # members at a time
+ANSWER_S = 3.0  # timeout for all members together
+ASKED_MAX = 64  # members queried at a time
 SPANS_MAX = 5000  # in one answer; the later ones in the tree are left out
 
 _TRACE_ID = re.compile("[0-9a-f]{32}")

@@ -1,4 +1,4 @@
-"""Repeats the spans of a node as spans of OpenTelemetry, with the same ids."""
+"""Exports the spans of a node to OpenTelemetry, with the same ids."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ log = escaping_logger("gossamer.traces")
 
 
 class _GivenIds(IdGenerator):
-    """The ids of the span that is about to start."""
+    """An id generator that returns the preset ids of the span that is about to start."""
 
     trace_id = span_id = 0
 

@@ -1,4 +1,4 @@
-"""A node's own provider of OpenTelemetry, set up by the ``OTEL_*`` variables, and its end.
+"""Sets up a node's own OpenTelemetry tracer provider from the ``OTEL_*`` variables, and shuts it down.
 
 The SDK sends from a thread and a bounded queue, so calls never wait. Its shutdown waits 30 s for a collector that is
 down, so that runs on a thread too.
@@ -27,7 +27,7 @@ log = escaping_logger("gossamer.traces")
 
 
 class Pipeline:
-    """Raises ``ImportError`` for a missing package, and ``ValueError`` for a variable with an unknown value."""
+    """A tracer provider. Raises ``ImportError`` for a missing package, and ``ValueError`` for an invalid variable."""
 
     def __init__(self, node_id: str) -> None:
         self._changed = threading.Event()

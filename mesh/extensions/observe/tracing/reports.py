@@ -1,4 +1,4 @@
-"""What a member reports of the spans that it keeps."""
+"""Selects the stored spans with which a member responds to a trace query."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The requests that the page may send to its node. All others, such as ``admission`` with the keys, are refused."""
+"""The allowlist of the live page's requests to its node. Others, like ``admission`` with the keys, are refused."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ READS = frozenset((
     "schedules", "locks", "routes", "kv-keys", "largest-blobs", "latest-dead-letters",
     "space-tables", "table-records", "sql-preview",
 ))  # fmt: skip
-# The task records who did these.
+# The task records which user sent these requests.
 WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve", "task-accept", "task-signal", "task-batch"))
 WRITES = WITH_CALLER | {"task-submit", "route-dismiss", "call", "call-stream"}  # a call may have any effect
 

@@ -1,4 +1,4 @@
-"""The control requests that only the page needs. None of them changes anything."""
+"""The read-only control requests that only the live page uses."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ class SpaceValue(SpaceQuery, frozen=True, tag="space-value"):
 
 
 def existing_space(node: CoreNode, name: str) -> Space:
-    """``node.space`` alone would create it."""
+    """Return a space only if it exists, since ``node.space`` would create it."""
     if name not in node.spaces() or (space := node._held(name)) is None:
         raise NotSo(f"this node has no space {name!r}")
     return space

@@ -1,4 +1,4 @@
-"""The extension that lets any node draw the whole mesh. It does nothing until a page asks."""
+"""Collects the mesh topology for the live page, on any node. It is idle until a page requests it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class WebExtension(Extension):
 
     @property
     def survey(self) -> Survey:
-        """That of the current run."""
+        """The survey of the running node."""
         if self._survey is None:
             from mesh.extensions.observe.web.survey import Survey
 

@@ -1,4 +1,4 @@
-"""The JSON that the page receives, in which no value changes. Pure.
+"""Encodes values as JSON for the live page, without loss. This does no I/O.
 
 As on the command line, bytes are ``{"$bytes": BASE64}`` and infinity is ``{"$float": "inf"}``. JavaScript rounds large
 integers, so the page receives one as ``{"$int": DIGITS}``. It also sorts keys and has no 1.0, so the page receives the
@@ -29,7 +29,7 @@ def as_text(value: Any) -> str:
 
 
 def as_line(value: Any) -> str:
-    """The same in one line."""
+    """Like ``as_text``, but in one line."""
     return _text(value, None, 0)
 
 

@@ -1,4 +1,4 @@
-"""What a page knows of the node in its own process."""
+"""Tracks whether the node in the web server's own process is starting, running or stopping."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ class OwnNode:
         self._metrics: Callable[[], str] | None = None
 
     def on_ready(self, data: Path, metrics: Callable[[], str]) -> None:
-        """The node answers at the control socket in ``data``."""
+        """Record that the node serves the control socket in ``data``."""
         self.absence = ""
         self._data = data
         self._metrics = metrics
 
     def on_stopping(self) -> None:
-        """The node closes its control socket, and lets running steps finish."""
+        """Record that the node is closing its control socket, and letting running steps finish."""
         self.absence = "the node is stopping"
 
     def __call__(self) -> Path:

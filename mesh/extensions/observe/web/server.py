@@ -1,4 +1,4 @@
-"""The HTTP server of the page. It has no timer and no task of its own, so it costs nothing between requests."""
+"""The HTTP server of the live page. It has no timer and no task of its own, so it costs nothing between requests."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class _Routes:
         return web.Response(body=text.encode(), headers={"Content-Type": PROMETHEUS})
 
     async def _request(self, request: web.Request, caller: str) -> web.Response:
-        if request.content_type != "application/json":  # other sites can send only other types without asking first
+        if request.content_type != "application/json":  # other types need no CORS preflight
             raise Refused(415, "send JSON, with Content-Type: application/json")
         try:
             async with asyncio.timeout(BODY_S):

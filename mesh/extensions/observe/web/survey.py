@@ -1,4 +1,4 @@
-"""Asks the members for their links and their lag, while a page is open."""
+"""Polls the members for their links and their replication lag, while the live page is open."""
 
 from __future__ import annotations
 
@@ -41,7 +41,6 @@ class Survey:
         self._is_over.set()
 
     def own_report(self) -> Report:
-        """What this node knows first hand."""
         context = self._context
         linked = (each for each in context.node.members() if each.id != context.id and context.is_linked(each.id))
         links = ((str(each.id), each.rtt_ms) for each in linked if each.rtt_ms is not None)
@@ -85,7 +84,7 @@ class Survey:
         return picture(members, {str(id): each for id, each in reports.items()})
 
     async def _measure_lags(self) -> None:
-        """This has rounds of its own, since a member that is far behind answers slowly."""
+        """Measure replication lag in separate rounds, since a member that is far behind responds slowly."""
         context = self._context
         try:
             self._lags = await ClientsExtension.of(context.node).lags.measure()

@@ -1,4 +1,4 @@
-"""The control requests of the page's view Tables. Its cells are finished text, so the page changes no value."""
+"""The requests behind the live page's Tables view. Cells are sent as formatted text, so JavaScript changes no value."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Combines what the members report of their links into one picture of the mesh. Pure."""
+"""Merges the members' reports of their links into one graph of the mesh, for the live page. This does no I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ class Report(msgspec.Struct, frozen=True):
     ended: Annotated[list[Id], Meta(max_length=REPORTED_MAX)] = []
 
     def as_body(self) -> dict[str, Any]:
-        """The report as a MessagePack value."""
         return msgspec.structs.asdict(self)
 
 
@@ -29,7 +28,7 @@ def picture(members: Sequence[Mapping[str, Any]], reports: Mapping[str, Report])
     """The ``members``, each with its ``condition`` and whether it ``reports``, and the links between present ones.
 
     The condition is the member's state, except for "down". That becomes "retired"; or "crashed", if a member saw its
-    host close the link and refuse a new one; or else "unreachable", since it may still run behind a cut. The
+    host close the link and refuse a new one; or else "unreachable", since it may still run behind a partition. The
     round-trip time of a link is the mean of what its ends report.
 
     One that has left may be retired too.

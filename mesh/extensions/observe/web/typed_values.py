@@ -1,4 +1,4 @@
-"""Reads the JSON that the page sends, with the values that a person typed.
+"""Decodes the JSON requests of the live page, which contain values that the user has typed.
 
 JavaScript would change numbers, so typed JSON arrives as ``{"$json": TEXT}``. The content of a form arrives as
 ``{"$form": VALUE, "$schema": TEXT}``, and is read by that schema. Bytes are ``{"$bytes": BASE64}``.

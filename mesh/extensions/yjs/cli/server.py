@@ -1,4 +1,4 @@
-"""The server of ``--yjs``: rooms behind the checks of the live page."""
+"""The WebSocket server of ``--yjs``. It serves Yjs rooms with the same access checks as the live page."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RECHECK_S = 5.0  # how long a connection outlasts its token or grant
 
 
 class YjsServer:
-    """``origins`` are the sites whose pages may connect. Raises ``ValueError`` for an invalid one."""
+    """Serves rooms to pages of the sites in ``origins``. Raises ``ValueError`` for an invalid origin."""
 
     def __init__(self, access: Access, origins: Iterable[str], limits: RoomLimits) -> None:
         self._limits = limits
@@ -69,7 +69,7 @@ class YjsServer:
         return socket.response
 
     def _as_for_the_page(self, request: web.Request) -> web.Request:
-        """Editors are served by other sites, and a browser cannot put a token into a header of a WebSocket."""
+        """Adapt a request to the page's checks: editors are cross-site, and browsers cannot set WebSocket headers."""
         headers = request.headers.copy()
         origin = headers.pop("Origin", None)
         if origin is not None and origin not in self._origins and origin != f"{request.scheme}://{request.host}":
