@@ -45,7 +45,7 @@ ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
 ANSWER_S = 300.0
 CANCEL_S = 5.0  # how long an abandoned turn waits for the agent to cancel its task
 NO_TASK = "00000000-0000-0000-0000-000000000000"
-OUT_OF_USE = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
+OUTAGE_STATUSES = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
 
 log = escaping_logger("gossamer.gateway")
 
@@ -271,7 +271,7 @@ def card_urls(url: str) -> list[str]:
 def _is_out_of_use(failed: BaseException) -> bool:
     cause = failed.__cause__
     if isinstance(cause, httpx.HTTPStatusError):
-        return cause.response.status_code in OUT_OF_USE
+        return cause.response.status_code in OUTAGE_STATUSES
     return isinstance(cause, httpx.RequestError)
 
 

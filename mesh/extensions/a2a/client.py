@@ -37,11 +37,11 @@ async def import_a2a(
     allow: Iterable[str] = (), token: Token = "", tls: SSLContext | None = None, tools: Iterable[str] | None = None,
 ) -> Agent:  # fmt: skip
     """Offer the skills of the A2A agent at ``url`` as capabilities. ``Node.import_a2a`` describes the options."""
-    outside = Outside(url, A2ABackend(keys=keys, allow=allow, token=token, tls=tls, timeout=TIMEOUT_S))
+    outside = A2AConnection(url, A2ABackend(keys=keys, allow=allow, token=token, tls=tls, timeout=TIMEOUT_S))
     return await Imported(node, without_secrets(url), outside.connected).add(name, namespace, "a2a", tools)
 
 
-class Outside(Connection):
+class A2AConnection(Connection):
     """An imported A2A agent. A2A has no sessions, so this object and its open questions survive reconnects."""
 
     def __init__(self, url: str, backend: A2ABackend) -> None:
@@ -54,7 +54,7 @@ class Outside(Connection):
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[Connection]:
         """Read the card, and use the addresses in it during the block."""
-        self.doubt = asyncio.Event()  # the node may have started again on another loop
+        self.needs_check = asyncio.Event()  # the node may have started again on another loop
         await self._backend.register_endpoint(self._url, self._url)
         try:
             await self._backend.connect(self._url)

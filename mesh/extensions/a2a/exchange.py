@@ -21,7 +21,7 @@ POLL_S = 0.05  # interval for polling a task that is not streamed
 POLL_MAX_S = 2.0  # the pause doubles up to this
 LINGER_S = 1.0  # for more events after a task has ended or asked: some agents keep the stream open
 OUTAGE_S = 20.0  # how long failed polls of a task are retried; less than a call's default timeout
-PASSING = (408, 429, 500, 502, 503, 504)  # statuses after which the same request may succeed
+TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504)  # statuses after which the same request may succeed
 DATA_CHARS_MAX = 1000  # length of the data of an error, in its text
 
 log = escaping_logger("gossamer.gateway")
@@ -33,7 +33,7 @@ async def exchange(client: Client, request: Any, builder: ReplyBuilder) -> None:
         await _read(client, request, builder)
     except A2AError as failed:
         is_running = builder.is_working or builder.is_left_open
-        if not _is_passing(failed) or not (is_running or builder.is_settled):
+        if not _is_transient(failed) or not (is_running or builder.is_settled):
             raise
         if is_running:
             log.warning("the stream of the task %.100r broke, so the task is polled: %.300s", builder.task_id, failed)
@@ -77,7 +77,7 @@ async def _get(client: Client, request: Any) -> Any:
         try:
             return await client.get_task(request)
         except A2AError as failed:
-            if not _is_passing(failed) or clock() >= until:
+            if not _is_transient(failed) or clock() >= until:
                 raise
             if not has_warned:
                 has_warned = True
@@ -85,10 +85,10 @@ async def _get(client: Client, request: Any) -> Any:
         await asyncio.sleep(backoff.next_s())
 
 
-def _is_passing(failed: A2AError) -> bool:
+def _is_transient(failed: A2AError) -> bool:
     """Whether to retry. A read timeout is final: the user has chosen how long an agent may be silent."""
     if isinstance(cause := failed.__cause__, httpx.HTTPStatusError):
-        return cause.response.status_code in PASSING
+        return cause.response.status_code in TRANSIENT_STATUSES
     return isinstance(cause, httpx.RequestError) and not isinstance(cause, httpx.ReadTimeout)
 
 

@@ -199,7 +199,7 @@ class _Queue(EventQueue):
         if isinstance(event, Message):
             self.answer = event
         elif isinstance(event, Task) and (self.has_task or self._is_plain):
-            for each in self._news(event):
+            for each in self._new_updates(event):
                 await self.enqueue_event(each)
         else:
             apply_event(self.current, event)
@@ -210,7 +210,7 @@ class _Queue(EventQueue):
                     self._ctx.emit(each)
         self._ends_with_task = isinstance(event, Task) and event.status.state in ASKING
 
-    def _news(self, task: Any) -> list[Any]:
+    def _new_updates(self, task: Any) -> list[Any]:
         """Return the updates for what is new in ``task``. Many executors send the task again in each turn."""
         news = [TaskArtifactUpdateEvent(artifact=each) for each in task.artifacts if each not in self.current.artifacts]
         is_old = self.has_task and (

@@ -32,7 +32,7 @@ from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
 from mesh.extensions.agents.job_progress import JobProgress
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
-from mesh.extensions.agents.provider_choice import SECOND, Provider, Scheduler
+from mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
@@ -133,7 +133,7 @@ class Caller:
         self._metrics = metrics
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
-        self.scheduler = Scheduler[Key](context.config.score_weights)
+        self.balancer = LoadBalancer[Key](context.config.score_weights)
         self.job_progress = JobProgress()
         self._breakers = Breakers[Key](PAUSE_UNIT_S)
         self._transfers, self._spans = Transfers(context), context.spans
@@ -242,7 +242,7 @@ class Caller:
 
     def _wait_left_s(self, tries: _Attempts) -> float:
         """Return the time left to wait. A later slot would waste work, and turn ``ProvidersBusy`` into a timeout."""
-        usual_s = self.scheduler.best_latency_s(tries.full)
+        usual_s = self.balancer.best_latency_s(tries.full)
         return tries.waits_until - min(usual_s, tries.reserve_max_s) - LAST_ROUND_S - self._clock()
 
     async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
@@ -269,7 +269,7 @@ class Caller:
             for each in self._directory.offers(selector.namespace, selector.capability, selector.agent)
         }
         usable = {key_of(each): each for each in self.usable(selector)}
-        scores = self.scheduler.scores(self._providers(usable, selector), self._now())
+        scores = self.balancer.scores(self._providers(usable, selector), self._now())
         rows = [
             {"agent": each.provider.key[1], "node": str(each.provider.key[0]), "score": round(each.total, 3),
              "performance": round(each.performance, 3), "match": round(each.match, 3), "free": round(each.free, 3),
@@ -307,7 +307,7 @@ class Caller:
             providers = self._providers(left, selector)
             if len(providers) > COMPARED_MAX:  # the best matches; ties are broken at random
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
-            key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
+            key = self.balancer.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
         if tries.assignment is not None:
             tries.assignment.assign(left[key])
@@ -316,7 +316,7 @@ class Caller:
     def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:
         """Return the providers that keep failing, and are not due for a trial."""
         work = selector.namespace, selector.capability
-        if not self._breakers.has_failures(work) or not self.scheduler.weights.performance:
+        if not self._breakers.has_failures(work) or not self.balancer.weights.performance:
             return set()
         failing = self._breakers.failing(work, [*map(key_of, usable)], self._clock())
         if selector.conversation is not None:
@@ -325,7 +325,7 @@ class Caller:
         if tries.step_try is not None and tries.step_try.is_retry:
             return failing
         now = self._clock()
-        return {key for key in failing if self.scheduler.in_flight(key) or self._breakers.is_paused(work, key, now)}
+        return {key for key in failing if self.balancer.in_flight(key) or self._breakers.is_paused(work, key, now)}
 
     def _worth_asking(self, offers: dict[Key, Offer], paused: set[Key], tries: _Attempts) -> dict[Key, Offer]:
         """Leave out the paused providers, and those that this node's own calls fill. They count as full."""
@@ -334,7 +334,7 @@ class Caller:
             entry = offer[1]
             if key in paused:
                 reason = f"the last calls of the agent {entry.name!r} have failed"
-            elif entry.limit and self.scheduler.in_flight(key) >= entry.limit:
+            elif entry.limit and self.balancer.in_flight(key) >= entry.limit:
                 reason = f"the agent {entry.name!r} is at its limit of open calls"
             elif tries.assignment is not None and not tries.assignment.allows(offer):
                 reason = f"the agent {entry.name!r} has its share of the calls"
@@ -376,7 +376,7 @@ class Caller:
         peers, found = self._context.peers, list[Offer]()
         for each in offers:
             peer = peers.get(each[0])
-            if peer and peer.state == "alive" and not peer.status and not self.scheduler.in_flight(key_of(each)):
+            if peer and peer.state == "alive" and not peer.status and not self.balancer.in_flight(key_of(each)):
                 found += self.usable(selector, [each])
                 if len(found) == COMPARED_MAX:
                     return found
@@ -483,7 +483,7 @@ class Caller:
         raise failed
 
     def _record_start(self, offer: Offer) -> int:
-        self.scheduler.began(key_of(offer))
+        self.balancer.began(key_of(offer))
         self._breakers.began(_work(offer), key_of(offer), self._clock())
         return self._now()
 
@@ -493,7 +493,7 @@ class Caller:
         has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed)
         has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID, RETRY_AFTER)
         took_ns = now - started_ns if has_failed or has_succeeded else None
-        self.scheduler.ended(key_of(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
+        self.balancer.ended(key_of(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
         if has_failed:
             self._breakers.failed(_work(offer), key_of(offer), self._clock())
         elif has_succeeded:

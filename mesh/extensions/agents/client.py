@@ -62,26 +62,26 @@ class RemoteAnswers(Answers):
     def __init__(self, items: AsyncGenerator[Any, None]) -> None:
         self._items = None
         self._source = items
-        self._coming: asyncio.Future[Any] | None = None  # it outlives a read that is cancelled
+        self._pending: asyncio.Future[Any] | None = None  # it outlives a read that is cancelled
 
     async def __anext__(self) -> Any:
-        coming = self._coming = self._coming or asyncio.ensure_future(anext(self._source, _END))
+        coming = self._pending = self._pending or asyncio.ensure_future(anext(self._source, _END))
         await asyncio.wait([coming])
-        self._coming = None
+        self._pending = None
         if coming.cancelled() or (item := coming.result()) is _END:
             raise StopAsyncIteration
         return item
 
     async def aclose(self) -> None:
-        if (coming := self._coming) is not None:
+        if (coming := self._pending) is not None:
             coming.cancel()
             await asyncio.gather(coming, return_exceptions=True)
         await self._source.aclose()
 
     def __del__(self) -> None:
-        if self._coming is not None:
+        if self._pending is not None:
             with suppress(RuntimeError):  # its loop is closed
-                self._coming.get_loop().call_soon_threadsafe(self._coming.cancel)
+                self._pending.get_loop().call_soon_threadsafe(self._pending.cancel)
 
 
 async def _call(

@@ -30,7 +30,7 @@ from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import Upkeep
 
-GONE_LOGS_MIN = 32  # fewer logs of departed nodes are not worth a new generation (a guess: they take 30 kB)
+DEPARTED_LOGS_MIN = 32  # fewer logs of departed nodes are not worth a new generation (a guess: they take 30 kB)
 ABSENT_S = 60.0  # a node that is down for longer counts as departed (a guess: most partitions and restarts are shorter)
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
@@ -255,7 +255,7 @@ class Directory:
         """
         context, section = self._context, self._sections[self._context, SPACE]
         now, peers, logs = self._clock(), context.peers, section.space.clock
-        if len(logs) < GONE_LOGS_MIN or not context.rights.may_write(self._me):
+        if len(logs) < DEPARTED_LOGS_MIN or not context.rights.may_write(self._me):
             return False
         able = (node for node in section.entries if context.is_present(node) and context.rights.may_write(node))
         if min(able, default=self._me) != self._me:
@@ -268,7 +268,7 @@ class Directory:
             return not is_alone and (peer is None or now - peer.since > ABSENT_S)
 
         gone = sum(has_ended(peers.get(Origin.parse(actor).node)) for actor in logs)
-        return gone >= max(GONE_LOGS_MIN, len(logs) - gone)
+        return gone >= max(DEPARTED_LOGS_MIN, len(logs) - gone)
 
     def _is_first_writer(self, section: Section) -> bool:
         before = (each.id for each in self._context.peers.values() if each.id < self._me and each.state == "alive")

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from mesh.extensions.agents.records import AgentRecord
     from mesh.transport.base import Timer
 
-LOOK_AFTER_S = 10.0  # delay after a membership change, by which this node has the directory (a guess)
+STALE_CHECK_S = 10.0  # delay after a membership change, by which this node has the directory (a guess)
 
 
 class AgentsExtension(Extension):
@@ -37,7 +37,7 @@ class AgentsExtension(Extension):
         self.on_answered: Observers = []  # of the current run
         self._folder_version = ""
         self._host: Host | None = None
-        self._looking: Timer | None = None
+        self._stale_check: Timer | None = None
         self._unwatch: Callable[[], None] | None = None
 
     def open(self, context: Context) -> None:
@@ -50,24 +50,24 @@ class AgentsExtension(Extension):
             self.host.add(each)
         if self.context.peers[self.context.id].has_disk:
             self._unwatch = self.context.on_members(self._look_soon)
-            self._look()
+            self._unlist_stale_agents()
 
     def _look_soon(self) -> None:
-        if self._looking is None:
-            self._looking = self.context.call_later(LOOK_AFTER_S, UpkeepCall(self._look))
+        if self._stale_check is None:
+            self._stale_check = self.context.call_later(STALE_CHECK_S, UpkeepCall(self._unlist_stale_agents))
 
-    def _look(self) -> None:
+    def _unlist_stale_agents(self) -> None:
         """Unlist the agents that a crash has left in the directory. After a restore, only others have that record."""
-        self._looking, me, spaces = None, str(self.context.id), directory_spaces(self.context)
+        self._stale_check, me, spaces = None, str(self.context.id), directory_spaces(self.context)
         if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
             self.host.publish()
 
     def close(self) -> None:
         if self._unwatch is not None:
             self._unwatch()
-        if self._looking is not None:
-            self._looking.cancel()
-            self._looking = None
+        if self._stale_check is not None:
+            self._stale_check.cancel()
+            self._stale_check = None
         host, self._host, self.on_answered = self._host, None, []
         if host is not None:
             host.close()

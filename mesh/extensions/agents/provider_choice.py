@@ -58,7 +58,7 @@ class _Stats:
     in_flight: int = 0  # calls from this node in flight
 
 
-class Scheduler(Generic[K]):
+class LoadBalancer(Generic[K]):
     """Scores and ranks providers by the results of this node's calls."""
 
     def __init__(self, weights: ScoreWeights | None = None) -> None:

@@ -1,4 +1,4 @@
-"""The permissions that the agents extension checks in an invitation-only mesh."""
+"""The permissions that the agents extension checks in a mesh by invitation."""
 
 from mesh.trust.policy import Need
 

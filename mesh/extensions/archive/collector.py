@@ -37,7 +37,7 @@ RECORDS_MAX = 100_000  # queued records; further ones are left to a sweep
 WAITING_BYTES_MAX = 64 << 20  # size of the queue; further calls are lost, and further tasks are left to a sweep
 ITEM_OVERHEAD_BYTES = 300  # in memory, beside its body
 JOURNAL_BYTES_MAX = 4 << 20  # a longer journal has only its beginning and end archived
-TURN = 256  # records or lines that are read in one iteration of the event loop
+YIELD_EVERY = 256  # records or lines that are read in one iteration of the event loop
 DISKLESS_BYTES_MAX = 64 << 20  # size of an archive in memory
 CACHED_MAX = 1024  # sets of keepers, and names of nodes
 
@@ -71,7 +71,7 @@ class Collector:
         self._records = deque[Row]()
         self._items: list[Item] = []
         self._waiting_bytes = 0
-        self._has_work, self._has_batch, self._turn = asyncio.Event(), asyncio.Event(), asyncio.Lock()
+        self._has_work, self._has_batch, self._lock = asyncio.Event(), asyncio.Event(), asyncio.Lock()
         self._wants_sweep, self._is_swept = asyncio.Event(), asyncio.Event()
         self._is_swept.set()
         self._is_failing = False
@@ -135,7 +135,7 @@ class Collector:
 
     async def flush(self) -> None:
         """Write all that has ended so far. Raises ``StorageFault``; it is then tried again."""
-        async with self._turn:
+        async with self._lock:
             self._has_work.clear()
             for count in range(1, len(self._records) + 1):
                 row = self._records[0]
@@ -145,7 +145,7 @@ class Collector:
                 if self._waiting_bytes > BATCH_BYTES and not self._is_failing:
                     with suppress(StorageFault):
                         await self._write()
-                elif not count % TURN:
+                elif not count % YIELD_EVERY:
                     await asyncio.sleep(0)
             await self._write()
 
@@ -238,7 +238,7 @@ class Collector:
             if (line := await store.line(row, seq := seq + 1)).kind is ENTRY:
                 entries.append(line.body)
                 size += len(line.body)
-            if line.kind is Kind.PART or not seq % TURN:
+            if line.kind is Kind.PART or not seq % YIELD_EVERY:
                 await asyncio.sleep(0)
         for end in range(last, seq, -1):
             line = await store.line(row, end)

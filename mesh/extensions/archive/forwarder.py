@@ -33,7 +33,7 @@ class Forwarder:
 
     def __init__(self, context: Context, local: LocalArchive, database: Database, losses: Losses) -> None:
         self._context, self._local, self._database, self._losses = context, local, database, losses
-        self._has_work, self._turn = asyncio.Event(), asyncio.Lock()
+        self._has_work, self._lock = asyncio.Event(), asyncio.Lock()
         self._sample: ArchiveRow | None = None  # a row that the database must still have at the next check
         self._check_at = 0.0
         self._has_warned = False
@@ -81,7 +81,7 @@ class Forwarder:
 
     async def flush(self) -> None:
         """Return when all is sent, however long that takes. Raises ``StorageFault``."""
-        async with self._turn:
+        async with self._lock:
             while self._local.exists:
                 rows, damaged, seq = await self._local.unsent(BATCH_ITEMS)
                 await self._database.put(rows)

@@ -54,7 +54,7 @@ INSERTS = {
 log = logging.getLogger("gossamer.archive")
 
 
-class Known(NamedTuple):
+class ItemVersion(NamedTuple):
     """The version and the time of a stored item."""
 
     version: int
@@ -221,14 +221,14 @@ class LocalArchive:
         )
         return await self._run(lambda db: db.execute(select, (self.sent_seq, before_seq, count)).fetchall())
 
-    async def known(self, row_ids: Sequence[str]) -> dict[str, Known]:
+    async def known(self, row_ids: Sequence[str]) -> dict[str, ItemVersion]:
         """Look up which of these items are stored."""
 
-        def work(db: sqlite3.Connection) -> dict[str, Known]:
-            found: dict[str, Known] = {}
+        def work(db: sqlite3.Connection) -> dict[str, ItemVersion]:
+            found: dict[str, ItemVersion] = {}
             for some in _pages(row_ids, STATEMENT_IDS):
                 select = f"SELECT row_id, version, at_ms FROM {TABLE} WHERE row_id IN ({_marks(some)})"
-                found |= {row_id: Known(*rest) for row_id, *rest in db.execute(select, some).fetchall()}
+                found |= {row_id: ItemVersion(*rest) for row_id, *rest in db.execute(select, some).fetchall()}
             return found
 
         return await self._run(work) if self.exists else {}

@@ -58,7 +58,7 @@ class Mirror:
         self._has_had_changes = self._was_dropped = self._has_left_rows = False
         self._members = frozenset[tuple[NodeId, int]]()
         self._compare_at = 0.0
-        self._version, self._turn = 0, asyncio.Lock()
+        self._version, self._lock = 0, asyncio.Lock()
         self._is_paused = False
         with suppress(AccessDenied):  # the first flush reports it
             self._follow_space()
@@ -72,7 +72,7 @@ class Mirror:
 
     async def flush(self) -> None:
         """Return when the database has all changes so far, however long that takes, or the space cannot be read."""
-        async with self._turn:
+        async with self._lock:
             try:
                 await self._update()
             except (AccessDenied, Closed, SpaceDropped, SpaceNotReady) as cause:

@@ -54,7 +54,7 @@ class PostgresArchive:
             create_view="CREATE OR REPLACE VIEW",
         )
         self._server = PostgresUrl(url)
-        self._turn = asyncio.Lock()  # a connection runs one statement at a time
+        self._lock = asyncio.Lock()  # a connection runs one statement at a time
 
     async def __aenter__(self) -> Self:
         async with self._use():
@@ -82,7 +82,7 @@ class PostgresArchive:
     async def _use(self) -> AsyncIterator[None]:
         """Wait for the connection, and give each refusal of the server its remedy."""
         try:
-            async with self._turn:
+            async with self._lock:
                 yield
         except asyncpg.PostgresError as failed:
             state = failed.sqlstate or ""

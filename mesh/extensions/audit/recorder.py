@@ -37,7 +37,7 @@ class Recorder:
         context.dangers.record = self._on_danger
         if (admission := context.rights.admission) is not None:
             recorded = log.dedup_keys()
-            new = (each for each in admission.trust.held.values() if _mark(each) not in recorded)
+            new = (each for each in admission.trust.held.values() if _dedup_key(each) not in recorded)
             self._on_statements(sorted(new, key=lambda each: each.order))
             self._ends.append(admission.trust.on_change.add(self._on_statements))
 
@@ -100,7 +100,7 @@ class Recorder:
     def _on_statements(self, added: list[Signed]) -> None:
         for each in added:
             if (entry := self._describe(each)) is not None:
-                self._log.add(entry[0], {**entry[1], "signer": each.signer}, _mark(each))
+                self._log.add(entry[0], {**entry[1], "signer": each.signer}, _dedup_key(each))
 
     def _describe(self, signed: Signed) -> tuple[str, dict[str, object]] | None:
         trust = self._context.rights.trust
@@ -130,7 +130,7 @@ class Recorder:
         return None
 
 
-def _mark(signed: Signed) -> bytes:
+def _dedup_key(signed: Signed) -> bytes:
     """Return a deduplication key. A member can replace its acceptance at will, so all versions share one."""
     return signed.signer + it.key if isinstance(it := signed.statement, statements.Acceptance) else signed.id
 

@@ -45,7 +45,7 @@ class Sharing:
         self._store = context.store("mesh.audit")
         self._shared: dict[NodeId, int] = {}  # the last entry that each witness holds
         self._held: dict[str, Witnessed] | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         context.serve(WITNESS, self._on_proof)
         context.serve(HEADS, self._on_heads)
         self._task = context.spawn(self._run(), "audit heads")
@@ -158,7 +158,7 @@ class Sharing:
 
     async def _witness(self, sender: NodeId, proof: Proof) -> int:
         node = str(sender)
-        async with self._turn:
+        async with self._lock:
             held = await self._load()
             new, is_altered = witness(held.get(node), proof)
             if is_altered:
@@ -174,7 +174,7 @@ class Sharing:
 
     async def _on_heads(self, request: Request[str]) -> bytes | None:
         try:
-            async with self._turn:
+            async with self._lock:
                 held = (await self._load()).get(request.body)
         except Closed:
             return b""  # the requester counts this as no response; None would say that it holds no head

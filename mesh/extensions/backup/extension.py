@@ -54,7 +54,7 @@ class BackupExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        self._turn = asyncio.Lock()  # one copy at a time bounds the use of the disk
+        self._lock = asyncio.Lock()  # one copy at a time bounds the use of the disk
         data = context.node._data
         self._directory = None if data is None or context.is_simulated else Path(data).absolute()
         self._departures: Departures | None = None
@@ -107,10 +107,10 @@ class BackupExtension(Extension):
 
         if self._directory is None:
             raise BackupError("it has no data directory on a real disk")
-        turn = self._turn
+        lock = self._lock
         try:
             async with asyncio.timeout(TURN_S):
-                await turn.acquire()
+                await lock.acquire()
         except TimeoutError:
             raise BackupError("another backup of it is running, so wait for that") from None
         try:
@@ -127,7 +127,7 @@ class BackupExtension(Extension):
                 async for item in items:
                     yield item
         finally:
-            turn.release()
+            lock.release()
 
     def _on_checked(self, damaged_records: int) -> None:
         self._damaged_records = damaged_records

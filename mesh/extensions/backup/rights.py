@@ -1,4 +1,4 @@
-"""The permission to back up other members, which is checked in an invitation-only mesh."""
+"""The permission to back up other members, which is checked in a mesh by invitation."""
 
 from mesh.trust.policy import request_need
 

@@ -173,7 +173,7 @@ class Blobs:
         shard = self._shard
         placement = shard.placement
         placement.require_members(id)
-        found = await Lookup.ask(shard, id, placement.here)
+        found = await Lookup.ask(shard, id, placement.online)
         holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
         unreached = [*dict.fromkeys(found.silent + placement.away)]
         # A tombstone in memory may be lost before a member with a copy on its disk has seen it.

@@ -67,12 +67,12 @@ class BlobCache:
         self._bytes_max = context.config.state.blob_cache_bytes_max
         self._entries: OrderedDict[str, CachedBlob] = OrderedDict()
         self._size = 0
-        self._coming: list[CachedBlob] = []  # downloads in progress, with reserved space
+        self._pending: list[CachedBlob] = []  # downloads in progress, with reserved space
         self._reserved = 0
         self._dropped: list[CachedBlob] = []  # evicted, but still on disk
         self._number = 0
         self._is_loaded = False
-        self._turn = asyncio.Lock()  # for the disk, so that a removal and a write of one blob do not mix
+        self._lock = asyncio.Lock()  # for the disk, so that a removal and a write of one blob do not mix
 
     async def get(self, id: str, until_ms: int | None = None) -> list[bytes] | None:
         """Return the parts of a blob, or None.
@@ -112,7 +112,7 @@ class BlobCache:
         if self._reserved + entry.weight > self._bytes_max:
             yield None
             return
-        self._coming.append(entry)
+        self._pending.append(entry)
         self._reserved += entry.weight
         self._make_space()
         try:
@@ -131,7 +131,7 @@ class BlobCache:
     async def discard(self, id: str) -> None:
         """Remove a blob that no longer exists."""
         await self._load()
-        for entry in [entry for entry in self._coming if entry.id == id]:
+        for entry in [entry for entry in self._pending if entry.id == id]:
             self._release(entry)
         if id in self._entries:
             self._drop(id)
@@ -149,9 +149,9 @@ class BlobCache:
 
     def _release(self, entry: CachedBlob) -> bool:
         """Release an entry's reserved space, and return whether it still had any."""
-        if entry not in self._coming:
+        if entry not in self._pending:
             return False
-        self._coming.remove(entry)
+        self._pending.remove(entry)
         self._reserved -= entry.weight
         return True
 
@@ -170,7 +170,7 @@ class BlobCache:
     async def _load(self) -> None:
         if self._is_loaded:
             return
-        async with self._turn:
+        async with self._lock:
             if self._is_loaded:
                 return
             found = []
@@ -223,7 +223,7 @@ class BlobCache:
 
     async def _save(self, entry: CachedBlob | None = None, *, may_rely_on_copy: bool = True) -> None:
         """Remove the dropped blobs from the disk, and then write ``entry``. A failed removal is tried again here."""
-        async with self._turn:
+        async with self._lock:
             with suppress(StorageFault, Closed):
                 while self._dropped:
                     keys = [*self._keys(self._dropped[0]), self._heads + self._dropped[0].id]

@@ -32,7 +32,7 @@ class Download:
         self._is_small = header.size <= SMALL_BYTES
         self._ahead = AHEAD
         self._members: list[NodeId] = []
-        self._coming: deque[asyncio.Future[Outcome]] = deque()  # from the first member, beginning with the next part
+        self._pending: deque[asyncio.Future[Outcome]] = deque()  # from the first member, beginning with the next part
 
     async def _candidates(self) -> list[NodeId]:
         """The members to ask, beginning with this node if it has a complete copy."""
@@ -41,7 +41,7 @@ class Download:
             found = await Lookup.ask(self._shard, self._id, [self._shard.context.id])
             own = [*found.complete]
         placement = self._shard.placement
-        return [*dict.fromkeys(own + placement.holders(self._id, self._copies) + placement.here)]
+        return [*dict.fromkeys(own + placement.holders(self._id, self._copies) + placement.online)]
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
         """Yield the data in order. If a member lacks a part or it is damaged there, continue with another member."""
@@ -61,14 +61,14 @@ class Download:
             silent: list[NodeId] = []
             for _ in range(len(self._members)):
                 member = self._members[0]
-                for each in range(after + len(self._coming), min(after + self._ahead, self._size)):
-                    self._coming.append(self._ask(member, each))
-                answer = await self._coming[0]
+                for each in range(after + len(self._pending), min(after + self._ahead, self._size)):
+                    self._pending.append(self._ask(member, each))
+                answer = await self._pending[0]
                 if isinstance(answer, MeshError):
                     silent.append(member)
                     self._ahead = 1  # the link may be too slow for more
                 elif answer.lines and (data := _checked(answer.lines[0], previous)) is not None:
-                    self._coming.popleft()
+                    self._pending.popleft()
                     self._ahead = min(self._ahead + 1, AHEAD)
                     return answer.lines[0], data
                 elif answer.lines or answer.is_damaged:
@@ -92,8 +92,8 @@ class Download:
         return self._shard.reading.ask(member, request)
 
     def _forget(self) -> None:
-        while self._coming:
-            self._coming.popleft().cancel()
+        while self._pending:
+            self._pending.popleft().cancel()
 
 
 def _checked(line: Line, previous: Line) -> bytes | None:

@@ -27,7 +27,7 @@ from mesh.extensions.blobs.log import (
     version,
     with_delete,
 )
-from mesh.extensions.blobs.record_store import NEARLY, RecordStore, encoded_size
+from mesh.extensions.blobs.record_store import HIGH_WATER, RecordStore, encoded_size
 from mesh.extensions.blobs.wire import (
     BEHIND,
     CLOSED,
@@ -63,7 +63,7 @@ class Keeper:
     def __init__(self, store: RecordStore, clock: Callable[[], int]) -> None:
         self._store = store
         self._clock = clock
-        self._turn = asyncio.Condition()  # notified when an upload has advanced
+        self._upload_advanced = asyncio.Condition()  # notified when an upload has advanced
         self._bytes_left = 0
         self._incoming = Incoming()
         self._pruned_ms = 0  # tombstones that expire before this time were removed because there were too many
@@ -72,7 +72,7 @@ class Keeper:
     async def ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
         """Return the answers once their changes are on disk. If that fails, each write is answered with ``FULL``."""
         try:
-            async with self._turn:
+            async with self._upload_advanced:
                 if len(requests) == 1 and isinstance(requests[0], Append):
                     await self._wait_for_earlier_parts(requests[0])
                 self._bytes_left = PAGE_BYTES_MAX
@@ -82,7 +82,7 @@ class Keeper:
         except StorageFault:
             if self._store.buffer.has_ended:
                 raise
-        async with self._turn:
+        async with self._upload_advanced:
             return [
                 await self._answer(request, asker) if isinstance(request, Read | Offer) else Answer(FULL)
                 for request in requests
@@ -90,7 +90,7 @@ class Keeper:
 
     async def drop(self, known: Header, hand_overs: int | None = None) -> bool:
         """Remove a record, unless it or the count of ``hand_overs`` changed. Returns whether it is absent now."""
-        async with self._turn:
+        async with self._upload_advanced:
             header = await self._store.header(known.id)
             if header is not None and (lacks(known, version(header)) or hand_overs not in (None, self.hand_overs)):
                 return False
@@ -155,7 +155,7 @@ class Keeper:
         with suppress(TimeoutError, StorageFault):  # the answer reports either
             while (header := await self._store.header(new.id)) is not None and _is_early(new, header):
                 async with asyncio.timeout_at(deadline):
-                    await self._turn.wait()
+                    await self._upload_advanced.wait()
 
     async def _receive(self, header: Header, new: Append, asker: NodeId) -> Answer:
         """Take the next parts of an upload."""
@@ -163,7 +163,7 @@ class Keeper:
             return await self._append_again(header, new)
         answer = await self._append(header, replace(new, head=with_delete(new.head, new, header)))
         if answer.code == DONE:
-            self._turn.notify_all()
+            self._upload_advanced.notify_all()
             self._use(new.id)
             if new.closed_ms:
                 self._incoming.end(new.id)
@@ -302,7 +302,9 @@ class Keeper:
             return False
         if theirs.id in self._store.damaged:
             return True
-        return not is_complete(mine) and not self._fits(theirs.id, theirs.size, 1.0 if offer.is_hand_over else NEARLY)
+        return not is_complete(mine) and not self._fits(
+            theirs.id, theirs.size, 1.0 if offer.is_hand_over else HIGH_WATER
+        )
 
     def _lacks(self, mine: Header | None, theirs: Version) -> bool:
         if mine is None and is_tombstone(theirs):
@@ -400,7 +402,7 @@ class Keeper:
         """Remove abandoned uploads, and tombstones that are too old or too many."""
         store = self._store
         now = asyncio.get_running_loop().time()
-        async with self._turn:
+        async with self._upload_advanced:
             tombstones = sorted(filter(is_tombstone, store.open()), key=lambda each: each.until_ms)
             for at, each in enumerate(tombstones):
                 if len(tombstones) - at > TOMBSTONES_MAX:
@@ -417,7 +419,7 @@ class Keeper:
 
     async def discard(self, id: str) -> None:
         """Remove the remains of a damaged copy that is not worth a repair."""
-        async with self._turn:
+        async with self._upload_advanced:
             header = await self._store.header(id)
             if is_tombstone(header):
                 self._store.damaged.discard(id)

@@ -75,12 +75,12 @@ async def locate(shard: Shard, id: str) -> Header:
         found = await Lookup.ask(shard, id, placement.holders(id, COPIES))
         if not is_complete(found.best):
             await shard.context.catch_up()  # a new node may not know the keepers yet
-            found = await Lookup.ask(shard, id, placement.here)
+            found = await Lookup.ask(shard, id, placement.online)
         if (best := found.best) is not None and is_complete(best):
             return replace(best, until_ms=found.until_ms(shard.context.now_ms()))
         if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put
             raise UnknownBlob(id, "it was deleted")
-        unasked = [member for member in placement.here if member not in found.answers]  # silent, or just returned
+        unasked = [member for member in placement.online if member not in found.answers]  # silent, or just returned
         if not (found.damaged or found.silent or unasked):
             break
         await asyncio.sleep(pause)  # a keeper is rebuilding its header, or is slow

@@ -24,7 +24,7 @@ class Placement:
         self._context = context
         self.on_change = Callbacks[Callable[[], object]]()
         self._is_current = False
-        self._here: dict[NodeId, Peer] = {}
+        self._online: dict[NodeId, Peer] = {}
         self._pool: dict[NodeId, Peer] = {}
         self._machines: dict[NodeId, str] = {}
         self._joined_at: dict[NodeId, float] = {}  # when each new or restarted member came online
@@ -41,26 +41,26 @@ class Placement:
         present = [
             each for each in self._context.peers.values() if each.is_present and self._context.rights.may_write(each.id)
         ]
-        here = {each.id: each for each in present}
+        online = {each.id: each for each in present}
         now = self._context.clock()
-        self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
-        for id, each in here.items():
-            if id not in self._here or self._here[id].incarnation != each.incarnation:
+        self._joined_at = {id: at for id, at in self._joined_at.items() if id in online}
+        for id, each in online.items():
+            if id not in self._online or self._online[id].incarnation != each.incarnation:
                 self._joined_at[id] = now
         able = placement.eligible(peer for peer in present if self._context.rights.may_keep(peer.id))
         self._pool = {peer.id: peer for peer in placement.staying(able) or able}
         self._machines = self._context.members.shared_machines()
-        self._here = here
+        self._online = online
         self._keepers = {}
         self._is_current = True
 
     # -- members -----------------------------------------------------------------------------------------------------
 
     @property
-    def here(self) -> list[NodeId]:
+    def online(self) -> list[NodeId]:
         """The members that may hold copies, this node included. A suspect counts until it is known to be down."""
         self._refresh()
-        return [*self._here]
+        return [*self._online]
 
     @property
     def pool(self) -> dict[NodeId, Peer]:
@@ -135,12 +135,12 @@ class Placement:
     def holders(self, id: str, copies: int) -> list[NodeId]:
         """Return its keepers, and others that may have a better copy: each side of a partition had its own keepers."""
         keepers = self.keepers(id, copies)
-        if not self._joined_at or len(keepers) == len(self._here):
+        if not self._joined_at or len(keepers) == len(self._online):
             return keepers
         since = self._context.clock() - UNSETTLED_S
         self._joined_at = {node: at for node, at in self._joined_at.items() if at > since}
-        old = [peer for peer in self._here.values() if peer.id not in self._joined_at]
-        new = [peer for peer in self._here.values() if peer.id in self._joined_at]
+        old = [peer for peer in self._online.values() if peer.id not in self._joined_at]
+        new = [peer for peer in self._online.values() if peer.id in self._joined_at]
         others: list[NodeId] = []
         for side in (old, new):
             others += self._order(id, [peer.id for peer in placement.eligible(side)])[:copies]

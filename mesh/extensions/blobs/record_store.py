@@ -29,7 +29,7 @@ LIST_MAX = 400  # closed records in one value: 64 KiB at most
 SMALL_BYTES = 1024  # size of all entries: up to that a record is one value on disk …
 SMALL_ENTRIES = 6  # … and up to this many entries, since each change rewrites all of them
 READ_MAX = 1000  # closed records whose entries stay cached after a read
-NEARLY = 0.9  # fraction of the limit: the rest is for new blobs and last copies
+HIGH_WATER = 0.9  # fraction of the limit: the rest is for new blobs and last copies
 
 log = logging.getLogger("gossamer.keepers")
 
@@ -106,10 +106,10 @@ class RecordStore:
 
     @property
     def excess(self) -> int:
-        """The bytes by which closed records exceed ``NEARLY`` of the limit. Uploads may fail, so they do not count."""
-        if self.has_space(0, NEARLY):
+        """The bytes of closed records above ``HIGH_WATER`` of the limit. Uploads may fail, so they do not count."""
+        if self.has_space(0, HIGH_WATER):
             return 0
-        return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * NEARLY))
+        return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * HIGH_WATER))
 
     def use(self, id: str, now: float) -> None:
         """Record the time of a read or write."""

@@ -100,7 +100,7 @@ class Scrubber:
                     await self._restore(id)
 
     async def _restore(self, id: str) -> None:
-        found = await Lookup.ask(self._shard, id, self._shard.placement.here)
+        found = await Lookup.ask(self._shard, id, self._shard.placement.online)
         header = await self._store.header(id)
         if header is not None and is_complete(header):
             if found.best is not None and is_tombstone(found.best) and supersedes(found.best, header):
@@ -183,7 +183,7 @@ class Scrubber:
         """Fetch an entry from any other member."""
         if seq == 1:
             return FIRST
-        for member in dict.fromkeys(self._shard.placement.order(id) + self._shard.placement.here):
+        for member in dict.fromkeys(self._shard.placement.order(id) + self._shard.placement.online):
             if member != self._context.id:
                 answer = await self._shard.batcher.ask_unqueued(member, Read(id, seq - 1, is_single=True))
                 if isinstance(answer, Answer) and answer.lines:

@@ -108,7 +108,7 @@ class Upload:
 
     async def _look_up(self) -> Lookup:
         members = self._placement.holders(self._id, max(self._copies, COPIES)) + self._asked
-        return await Lookup.ask(self._shard, self._id, [each for each in self._placement.here if each in members])
+        return await Lookup.ask(self._shard, self._id, [each for each in self._placement.online if each in members])
 
     async def _attempt(self) -> None:
         found = await self._look_up()

@@ -168,7 +168,7 @@ def decode(records: Sequence[Record], shape: Shape) -> list[Any]:
     if any(map(_headers, records)):
         records = [_restore_fields(each) if FIELDS in each.headers else each for each in records]
     if (only or shape).kinds <= _RAW_KINDS:
-        return [_as_it_is(each, shape, only) for each in records]
+        return [_raw_body(each, shape, only) for each in records]
     if name := shape.object_parameter():
         values = [_for_object_parameter(each, shape, name) for each in records]
     else:
@@ -226,7 +226,7 @@ def _as_utf8(raw: bytes, content_type: str) -> bytes:
     return raw.removeprefix(BOM_UTF8)
 
 
-def _as_it_is(record: Record, shape: Shape, only: Shape | None) -> Any:
+def _raw_body(record: Record, shape: Shape, only: Shape | None) -> Any:
     """Decode a body for a function of only text or bytes. An object that names its parameter is still unpacked."""
     body = record.body
     if isinstance(body, bytes) and "bytes" not in (only or shape).kinds:

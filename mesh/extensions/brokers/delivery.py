@@ -29,7 +29,7 @@ class Delivery:
         self.target = target
         self._flow = flow
         self._delivered_at = flow.context.clock()
-        self._turn = asyncio.Lock()  # held during an attempt that runs alone
+        self._lock = asyncio.Lock()  # held during an attempt that runs alone
         self._running = 0
         self._idle = asyncio.Event()
 
@@ -50,7 +50,7 @@ class Delivery:
             try:
                 publications = await self._attempt(records, is_assigned, len(lost_workers) >= ALONE_AFTER_LOSSES)
             except Unusable as wrong:
-                if not wrong.may_pass or len(records) > 1 or not retries:
+                if not wrong.is_transient or len(records) > 1 or not retries:
                     flow.set_waiting("")
                     raise
                 retries -= 1
@@ -88,7 +88,7 @@ class Delivery:
         self, records: Sequence[Record], is_assigned: Callable[[Record], bool], is_alone: bool
     ) -> Sequence[Publication] | None:
         """Try once. A crashing worker fails all its calls, so only an attempt that ``is_alone`` shows the culprit."""
-        async with self._turn:
+        async with self._lock:
             if is_alone:
                 await wait_until(lambda: not self._running, self._idle)
             if not is_assigned(records[0]):

@@ -70,7 +70,7 @@ class BrokerEnd:
     is_durable: bool
 
     @property
-    def mark(self) -> str:
+    def hop(self) -> str:
         """Its id in the ``via`` header: equal for its read and write URLs, with or without explicit defaults."""
         url = self.url
         usual = _USUAL_PORTS.get(url.scheme, ())
@@ -124,7 +124,7 @@ class Ends:
         if not isinstance(rejected, Broker) and not is_url(rejected):
             raise ValueError("dead letters must go to a broker: give a URL such as redis://HOST?stream=rejected")
         dead, _ = _broker_end(rejected)
-        if dead.mark == broker.mark:
+        if dead.hop == broker.hop:
             raise ValueError(f"dead letters cannot go to {broker}, which the route itself uses: name another place")
         return cls(broker, mesh, is_inbound, dead)
 

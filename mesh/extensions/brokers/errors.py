@@ -38,11 +38,11 @@ class RouteStopped(MeshError):
 
 
 class Unusable(Exception):
-    """One of the messages caused the failure. ``may_pass``: the failure may be transient, so a retry could succeed."""
+    """One of the messages caused the failure. ``is_transient``: a retry could succeed."""
 
-    def __init__(self, reason: object, *, may_pass: bool = False) -> None:
+    def __init__(self, reason: object, *, is_transient: bool = False) -> None:
         super().__init__(str(reason))
-        self.may_pass = may_pass
+        self.is_transient = is_transient
 
 
 class NotNow(MeshError):

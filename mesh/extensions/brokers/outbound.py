@@ -84,9 +84,9 @@ class _Outbound(Flow):
             self._unsent -= 1
 
 
-def _record(value: Any, id: str, subject: str, marks: str, trace: Any) -> Record:
+def _record(value: Any, id: str, subject: str, hops: str, trace: Any) -> Record:
     body, content_type = bodies.encode(value)
-    headers = {bodies.CONTENT_TYPE: content_type, via.VIA: marks}
+    headers = {bodies.CONTENT_TYPE: content_type, via.VIA: hops}
     if trace is not None:
         headers |= {"traceparent": str(trace)} | ({"tracestate": trace.state} if trace.state else {})
     return Record(body, id, subject=subject, key=subject.encode() or None, headers=headers)
@@ -103,8 +103,8 @@ class FromTopics(_Outbound):
         self._messages: Subscription = context.node.subscribe(ends.mesh.name)
         self._subscribed = AsyncExitStack()
         self._has_ended = asyncio.Event()
-        self._mark = via.topic_mark(context.mesh.id, ends.mesh.name)
-        self._broker_mark = ends.broker.mark
+        self._hop = via.topic_hop(context.mesh.id, ends.mesh.name)
+        self._broker_hop = ends.broker.hop
         self._dropped = 0
         self._taken: dict[str, int] = {}  # ``Row.taken`` of the node that sent before
         self._last: dict[str, int] = {}  # the same of this one, while it stops
@@ -149,16 +149,16 @@ class FromTopics(_Outbound):
 
     async def _forward(self, message: TopicMessage) -> None:
         context = message.context
-        if via.has_mark(context.via, self._broker_mark):
+        if via.has_hop(context.via, self._broker_hop):
             self.counts.looped += 1
             return
         try:
-            marks = via.with_mark(context.via, self._mark)
+            hops = via.with_hop(context.via, self._hop)
         except Unusable as wrong:
-            await self.reject(_record(message.body, message.id, message.topic, self._mark, context.trace), str(wrong))
+            await self.reject(_record(message.body, message.id, message.topic, self._hop, context.trace), str(wrong))
         else:
             self._unsent += 1
-            await self._queue.put(_Item(_record(message.body, message.id, message.topic, marks, context.trace)))
+            await self._queue.put(_Item(_record(message.body, message.id, message.topic, hops, context.trace)))
 
     def _count_dropped(self) -> None:
         if (count := self._messages.dropped - self._dropped) > 0:
@@ -205,7 +205,7 @@ class FromCalls(_Outbound):
         add_function(self._agent, ends.mesh.name, self._answer, description="Sends its arguments to a message broker.")
         self._host.add(self._agent)
         super().__init__(context, ends, table)
-        self._mark = via.call_mark(context.mesh.id, ends.mesh.namespace, ends.mesh.name)
+        self._hop = via.call_hop(context.mesh.id, ends.mesh.namespace, ends.mesh.name)
         self._waiting: dict[asyncio.Future[str], None] = {}
 
     async def _answer(self, arguments: Any, _: Call) -> str:
@@ -215,7 +215,7 @@ class FromCalls(_Outbound):
         confirmed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting[confirmed] = None
         try:
-            await self._queue.put(_Item(_record(arguments, id, "", self._mark, request.trace), confirmed))
+            await self._queue.put(_Item(_record(arguments, id, "", self._hop, request.trace), confirmed))
             if refusal := await confirmed:
                 raise ValueError(f"{self.ends.broker} has not confirmed the message: {refusal}")
         finally:

@@ -74,7 +74,7 @@ class _Redis(Broker):
         self._url = url
         self._server = RedisUrl(url)
         self._opened: list[Connection] = []
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         self._commands = await self._connect()
@@ -97,7 +97,7 @@ class _Redis(Broker):
         return made
 
     async def _run(self, *commands: Sequence[Any]) -> Any:
-        async with self._turn:
+        async with self._lock:
             return await _ask(self._commands, *commands)
 
 

@@ -202,13 +202,13 @@ class CallTarget(_Function):
     def __init__(self, context: Context, ends: Ends) -> None:
         super().__init__(context, ends)
         self._agents = AgentsExtension.of(context.node)
-        self._mark = via.call_mark(context.mesh.id, self._end.namespace, self._end.name)
+        self._hop = via.call_hop(context.mesh.id, self._end.namespace, self._end.name)
 
     def _offers(self) -> list[Capability]:
         return [offer for _, _, offer in self._directory.offers(self._end.namespace, self._end.name)]
 
     def is_loop(self, record: Record) -> bool:
-        return via.has_mark(record.headers.get(via.VIA, ""), self._mark)
+        return via.has_hop(record.headers.get(via.VIA, ""), self._hop)
 
     def check_present(self) -> None:
         self._offered_shape()
@@ -233,11 +233,11 @@ class CallTarget(_Function):
         except (BodyInvalid, ValueRefused, RecursionError) as wrong:
             raise Unusable(wrong) from None
         except HandlerFailed as failed:
-            raise Unusable(failed, may_pass=True) from None
+            raise Unusable(failed, is_transient=True) from None
         except (AnswerLost, RequestTimeout) as unanswered:
             peer = self._context.peers.get(unanswered.node)
             if isinstance(unanswered, RequestTimeout) and peer is not None and peer.state == "alive":
-                raise Unusable(unanswered, may_pass=True) from None
+                raise Unusable(unanswered, is_transient=True) from None
             called = peers_before.get(unanswered.node)
             if called is None or called.state != "alive":
                 raise  # it was in trouble before this call
@@ -251,7 +251,7 @@ class TopicTarget(Target):
     def __init__(self, context: Context, ends: Ends) -> None:
         super().__init__(context, ends)
         self._pattern = Pattern(self._end.name) if "*" in self._end.name else None
-        self._mark = ends.broker.mark
+        self._hop = ends.broker.hop
 
     def _topic(self, record: Record) -> str:
         return record.subject if self._pattern else self._end.name
@@ -280,8 +280,8 @@ class TopicTarget(Target):
             raise Unusable(wrong) from None
         if (guard := self._context.rights.guard) is not None:  # `publish` checks only after the acknowledgement
             guard.require(guard.topic(topic))
-        marks = via.with_mark(headers.get(via.VIA, ""), self._mark)
-        cause = Forwarded(self._context.id, headers.get("traceparent", ""), headers.get("tracestate", ""), marks)
+        hops = via.with_hop(headers.get(via.VIA, ""), self._hop)
+        cause = Forwarded(self._context.id, headers.get("traceparent", ""), headers.get("tracestate", ""), hops)
         return Publication(topic, body, cause)
 
 

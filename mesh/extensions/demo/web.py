@@ -31,7 +31,7 @@ class Playground:
         self._nodes = {name: cluster.add_node(name, Path(demo_newsroom.__file__), "--no-discovery") for name in names}
         self._faults: dict[str, str] = {}
         self._addresses: dict[str, str] = {}
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def start(self) -> None:
         first, *others = self._nodes.values()
@@ -64,7 +64,7 @@ class Playground:
         return [{"node": name, "fault": self._faults.get(name, "")} for name in self._nodes]
 
     async def _change(self, node: NodeProcess, fault: str) -> None:
-        async with self._turn:
+        async with self._lock:
             if self._faults.get(node.name) == "killed":
                 await self._start(node)
             node.set_frozen(fault == "frozen")

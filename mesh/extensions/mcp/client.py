@@ -111,7 +111,7 @@ class Session(Connection):
     def end(self) -> None:
         """Note that the server can send nothing more."""
         self.has_ended = True
-        self.doubt.set()
+        self.needs_check.set()
 
     def _read(self, item: Any) -> list[Any]:
         """Return what the SDK receives for an item of the transport. It would ignore a reply that it cannot read."""
@@ -129,7 +129,7 @@ class Session(Connection):
 
     async def _on_message(self, message: Any) -> None:
         if isinstance(message, types.ToolListChangedNotification):
-            self.doubt.set()
+            self.needs_check.set()
 
     async def _listen(self) -> None:
         """Ask for notifications of changed tools. Servers older than protocol 2026-07-28 send them unasked."""
@@ -139,11 +139,11 @@ class Session(Connection):
                 with suppress(MCPError, SubscriptionLost):
                     async with self._client.listen(tools_list_changed=True) as changes:
                         try:
-                            self.doubt.set()  # for a change just before
+                            self.needs_check.set()  # for a change just before
                             async for _ in changes:
-                                self.doubt.set()
+                                self.needs_check.set()
                         finally:
-                            self.doubt.set()  # the server may have stopped
+                            self.needs_check.set()  # the server may have stopped
                 await asyncio.sleep(LISTEN_AGAIN_S)
 
     async def tools(self) -> list[Tool]:
@@ -165,7 +165,7 @@ class Session(Connection):
             result = await self._client.call_tool(tool.name, given)
         except MCPError as failed:
             if failed.code != types.CONNECTION_CLOSED:
-                self.doubt.set()  # the tool may have been removed
+                self.needs_check.set()  # the tool may have been removed
                 if (details := failed.error.data) is not None:
                     raise MCPError(failed.code, f"{failed}: {as_text(details)}") from failed
                 raise

@@ -31,7 +31,7 @@ from mesh.extensions.http.admission import REQUEST_BYTES_MAX
 # How much of a process's error output is shown in the cause of its end.
 LAST_LINES = 5
 LAST_CHARS = 300
-LAST_WORDS_S = 0.5  # how long that output is waited for; a child of the process may hold it open
+EXIT_CAUSE_S = 0.5  # how long that output is waited for; a child of the process may hold it open
 EXIT_CHECK_S = 0.25  # how often a process is checked for its end
 BODY_S = 5.0  # timeout for the body of an error response
 CLOSE_S = 2.0  # timeout for the request that ends a session
@@ -70,13 +70,13 @@ class Process:
         if process is None or process.returncode == 0:  # it has only launched the server
             return
         await wait_until(lambda: process.returncode is not None, EXIT_CHECK_S)  # ``wait`` also waits for the output
-        await asyncio.sleep(LAST_WORDS_S)
+        await asyncio.sleep(EXIT_CAUSE_S)
         await process.stdout.aclose()
 
     async def ended(self) -> str:
         """Say why the connection has ended."""
         if self._copying is not None:
-            await asyncio.to_thread(self._copying.join, LAST_WORDS_S)
+            await asyncio.to_thread(self._copying.join, EXIT_CAUSE_S)
         last = " | ".join([*self._last])[-LAST_CHARS:]
         return "its process has ended" + (f"; its last output was: {last}" if last else "")
 
@@ -157,7 +157,7 @@ class Web:
     async def ended(self) -> str:
         """Say why the connection has ended."""
         if (broken := self._broken) is not None:
-            await asyncio.wait([broken], timeout=LAST_WORDS_S)  # the SDK fails the requests before it raises the cause
+            await asyncio.wait([broken], timeout=EXIT_CAUSE_S)  # the SDK fails the requests before it raises the cause
         return broken.result() if broken is not None and broken.done() else "it has closed the connection"
 
     def _client(self, on_response: Any) -> Any:

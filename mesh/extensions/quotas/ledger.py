@@ -114,7 +114,7 @@ class Ledger:
 
     def take(self, units: int) -> None:
         """Use up ``units`` of this node's rights."""
-        self.book_excess()
+        self.record_excess()
         with self._counted("taken", units):
             self.counter.decrement(units)
 
@@ -158,7 +158,7 @@ class Ledger:
 
     def _excess(self, entries: dict[str, Any]) -> int:
         """The units that were given back more than once, recorded or not."""
-        booked = _booked_excess(entries)
+        booked = _recorded_excess(entries)
         seen = -self._totals.counter("taken").value
         return seen if seen > booked and self._are_totals_complete(entries) else booked
 
@@ -166,9 +166,9 @@ class Ledger:
     def has_new_excess(self) -> bool:
         """Whether there is an excess that no node has recorded."""
         entries = self._read()
-        return self._excess(entries) > _booked_excess(entries)
+        return self._excess(entries) > _recorded_excess(entries)
 
-    def book_excess(self) -> None:
+    def record_excess(self) -> None:
         """Record a new excess. Several nodes may do that at once."""
         if self.has_new_excess:
             self._map.map("excess")[self.space.actor] = min(self._excess(self._read()), UNITS_MAX)
@@ -322,5 +322,5 @@ def _expired_units(entries: dict[str, Any]) -> int:
     return sum(reservation.units for reservation in expired if reservation.actor not in entries.get("abandoned", ()))
 
 
-def _booked_excess(entries: dict[str, Any]) -> int:
+def _recorded_excess(entries: dict[str, Any]) -> int:
     return int(max(entries.get("excess", {}).values(), default=0))

@@ -42,8 +42,8 @@ from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
-VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
-LATELY_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
+MISSES_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
+RECENT_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
 AGAIN_S = 0.05  # a caller that waits for units looks again after this long, doubled each time
 AGAIN_MAX_S = 2.0
 RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
@@ -257,8 +257,8 @@ class Quota:
         context = self._context
         asked: set[NodeId] = set()
         vain = 0
-        self._empty = {node: at for node, at in self._empty.items() if context.clock() < at + LATELY_S}
-        while vain < VAIN_MAX and self.free < units:
+        self._empty = {node: at for node, at in self._empty.items() if context.clock() < at + RECENT_S}
+        while vain < MISSES_MAX and self.free < units:
             holders = [node for node in self._holders() if node not in asked and not context.members.is_retired(node)]
             if not holders:
                 return
@@ -315,7 +315,7 @@ class Quota:
             if self._returning and not self._context.joining.awaits("writes", self._context.title(SPACE)):
                 self.give_back(self._returning)
                 self._returning = 0
-            self.ledger.book_excess()
+            self.ledger.record_excess()
             self._count_as_used(self.ledger.take_used())
             self._settle_own_actors()
             if self.ledger.outdated_charges:

@@ -102,10 +102,10 @@ class Reclaimer:
         return (
             self._context.clock() >= self._retry_at
             and self._context.members.is_majority(present)
-            and all(is_present(node_of(actor)) for actor in self._rivals())
+            and all(is_present(node_of(actor)) for actor in self._competing_claims())
         )
 
-    def _rivals(self) -> list[str]:
+    def _competing_claims(self) -> list[str]:
         """Return the claims of other nodes. A failed node's claim counts until the node returns or is retired."""
         closed = self._space.retired
         others = (actor for actor in self._ledger.claimants if node_of(actor) != self._context.id)
@@ -118,10 +118,10 @@ class Reclaimer:
         self._ledger.claim(True)
         await self._space.confirm("quorum", timeout=RECLAIM_S)
         await self._read_majority()
-        await wait_until(lambda: not (rivals := self._rivals()) or min(rivals) < actor, POLL_S)
-        if self._rivals():
+        await wait_until(lambda: not (rivals := self._competing_claims()) or min(rivals) < actor, POLL_S)
+        if self._competing_claims():
             self._ledger.claim(False)
-            await wait_until(lambda: not self._rivals(), POLL_S)
+            await wait_until(lambda: not self._competing_claims(), POLL_S)
         elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
             self._ledger.abandon(self._retired(), revoke=True)
             self._ledger.expire(overdue(self._context, self._ledger))

@@ -1,4 +1,4 @@
-"""The permission to use quotas, which is checked in an invitation-only mesh."""
+"""The permission to use quotas, which is checked in a mesh by invitation."""
 
 from mesh.trust.policy import Need
 

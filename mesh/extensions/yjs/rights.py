@@ -1,4 +1,4 @@
-"""Access control for Yjs rooms: in an invitation-only mesh, a room has the permissions of the space that stores it."""
+"""Access control for Yjs rooms: in a mesh by invitation, a room has the permissions of the space that stores it."""
 
 from __future__ import annotations
 

@@ -100,8 +100,8 @@ class Input:
         elif isinstance(value, dict):
             warnings += _problems(value, expected, what)  # the agent decides: it may be newer than its listed schema
         if not isinstance(value, dict):
-            if doubt := _base64(word, value, bare or Expected()):
-                warnings.append(doubt)
+            if complaint := _base64(word, value, bare or Expected()):
+                warnings.append(complaint)
             value = _as_expected(value, bare or Expected(), warnings)
             parts = [(only or "", value, bare or Expected())]
         elif _is_wrapped(value, expected):
@@ -122,8 +122,8 @@ class Input:
         value, pairs = self._split(expected, expected)
         warnings: list[Complaint] = []
         value = _with_pairs(value, pairs, expected, what) if pairs else value
-        if doubt := _python_constant(word, value, expected) or _base64(word, value, expected):
-            warnings.append(doubt)
+        if complaint := _python_constant(word, value, expected) or _base64(word, value, expected):
+            warnings.append(complaint)
         return Reading(_as_expected(value, expected, warnings), warnings)
 
     def other_readings(self) -> list[Any]:
@@ -196,8 +196,8 @@ def read_option(text: str, option: str, schema: Any) -> Reading:
     """Read the value of ``option``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
     expected, warnings = Expected.of(schema), list[Complaint]()
     value = _as_expected(_read_value(text, option, expected), expected, warnings)
-    if doubt := _python_constant(text, value, expected) or _base64(text, value, expected):
-        raise Misused(*doubt)
+    if complaint := _python_constant(text, value, expected) or _base64(text, value, expected):
+        raise Misused(*complaint)
     if schema is None and isinstance(value, float) and repr(value) != text and not warnings:
         warnings.append((f"{text:.80} is sent as the float {value!r}", "for a Decimal, put it in double quotes"))
     return Reading(value, warnings)

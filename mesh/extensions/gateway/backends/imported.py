@@ -50,14 +50,14 @@ class SessionLost(Failure):
 class Connection(ABC):
     """One connection to a server. ``name`` is the server's own name.
 
-    It sets ``doubt`` when its tools may have changed, or it may be broken. ``has_ended``: it certainly is.
+    It sets ``needs_check`` when its tools may have changed, or it may be broken. ``has_ended``: it certainly is.
     ``refusals`` reports which tools were left out of the last list, and why.
     """
 
     def __init__(self) -> None:
         self.name = ""
         self.has_ended = False
-        self.doubt = asyncio.Event()
+        self.needs_check = asyncio.Event()
         self.refusals: list[str] = []
         self._has_remarked: set[str] = set()
 
@@ -154,7 +154,7 @@ class Imported:
         """Check ``connection`` until it fails. Returns if the server only wants a new session."""
         has_worked = False
         while True:
-            connection.doubt.clear()
+            connection.needs_check.clear()
             try:
                 async with asyncio.timeout(ANSWER_S):
                     tools = await connection.tools()
@@ -172,7 +172,7 @@ class Imported:
                 has_worked = True
                 self._gain(connection, tools)
             await asyncio.sleep(GAP_S)
-            await wait_for_event(connection.doubt, CHECK_S)
+            await wait_for_event(connection.needs_check, CHECK_S)
 
     def _hold_calls(self, connection: Connection) -> None:
         if self._connection is connection:
@@ -249,14 +249,14 @@ class Imported:
         except Failure as failed:
             if isinstance(failed, SessionLost):
                 self._hold_calls(connection)
-            connection.doubt.set()
+            connection.needs_check.set()
             if isinstance(failed, NotSent):
                 raise self._not_run(cause_of(failed)) from failed
             raise
         finally:
             self._calls -= 1
             if self._connection is not connection:  # it was kept open for this call
-                connection.doubt.set()
+                connection.needs_check.set()
 
 
 @asynccontextmanager

@@ -25,7 +25,7 @@ class Remote:
         self._backend = backend
         self._pending: list[Part] = []
         self._connection: Any = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def observe(self, message: Message) -> None:
         """Queue ``message`` for the agent. It is sent with the next ``reply``. Raises ``NotAMessage``."""
@@ -72,7 +72,7 @@ class Remote:
         if options:
             raise NotSupported(next(iter(options)), ())
         new_parts = () if message is None else parts_of(message)
-        async with self._turn:
+        async with self._lock:
             sent = (*self._pending, *new_parts)
             try:
                 if self._connection is None:

@@ -18,8 +18,8 @@ from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
 
 REFRESH_S = 60.0  # older keys are fetched again, in the background
-DOUBT_S = 300.0  # with older keys, as after a quiet time, a request waits ``DOUBT_WAIT_S`` for that fetch
-DOUBT_WAIT_S = 1.0
+STALE_S = 300.0  # with older keys, as after a quiet time, a request waits ``STALE_WAIT_S`` for that fetch
+STALE_WAIT_S = 1.0
 TRUST_S = 3600.0  # older keys are void, also if the provider is down
 AGAIN_S = 10.0  # the shortest time between two fetches: a caller may name keys that do not exist
 RETRY_S = 1.0  # the same after a failed fetch; it doubles up to ``AGAIN_S``
@@ -54,7 +54,7 @@ class ProviderKeys:
         """Return the trusted keys, and renew them if they are old."""
         age = time.monotonic() - self._fetched_at
         if age >= REFRESH_S:
-            await self.refresh(DOUBT_WAIT_S if age >= DOUBT_S and not self.problem else 0.0)
+            await self.refresh(STALE_WAIT_S if age >= STALE_S and not self.problem else 0.0)
         return self.trusted
 
     async def refresh(self, wait_s: float = ANSWER_S) -> None:

@@ -21,7 +21,7 @@ ROUND_S = 1.0
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few replacements and seconds are enough for a new generation."""
-    for name, value in {"GONE_LOGS_MIN": 3, "PRUNE_EVERY_S": ROUND_S, "ABSENT_S": 1.5 * ROUND_S}.items():
+    for name, value in {"DEPARTED_LOGS_MIN": 3, "PRUNE_EVERY_S": ROUND_S, "ABSENT_S": 1.5 * ROUND_S}.items():
         monkeypatch.setattr(directory, name, value)
 
 
@@ -58,7 +58,7 @@ def check_a_join_follows_the_live_members(world: World, nodes: int, replaced: in
     world.run_for(directory.ABSENT_S + 2 * directory.PRUNE_EVERY_S)
     (new,) = world.spawn()
     world.run_for(1.0)
-    logs_max = nodes + max(nodes, directory.GONE_LOGS_MIN)
+    logs_max = nodes + max(nodes, directory.DEPARTED_LOGS_MIN)
     assert logs_max < nodes + replaced
     for each in living(world):
         logs, size = held(each)

@@ -12,22 +12,24 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, Node, NodeConfig, ScoreWeights
 from gossamer.sim import World
-from mesh.extensions.agents.provider_choice import SECOND, Provider, Scheduler
+from mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 
 
-def seen(scheduler: Scheduler[str], key: str, ms: float, *, succeeded: bool = True, at: int, running: int = 0) -> None:
-    scheduler.began(key)
-    scheduler.ended(key, at, took_ns=int(ms * 1e6), succeeded=succeeded, running=running)
+def seen(
+    balancer: LoadBalancer[str], key: str, ms: float, *, succeeded: bool = True, at: int, running: int = 0
+) -> None:
+    balancer.began(key)
+    balancer.ended(key, at, took_ns=int(ms * 1e6), succeeded=succeeded, running=running)
 
 
 def test_a_score_by_hand() -> None:
     """0.4 performance + 0.4 match + 0.2 free capacity."""
-    scheduler = Scheduler[str]()
+    balancer = LoadBalancer[str]()
     now = 100 * SECOND
-    seen(scheduler, "fast", 10, at=now)
-    seen(scheduler, "slow", 40, at=now)
-    seen(scheduler, "full", 10, at=now, running=8)
-    scores = scheduler.scores(
+    seen(balancer, "fast", 10, at=now)
+    seen(balancer, "slow", 40, at=now)
+    seen(balancer, "full", 10, at=now, running=8)
+    scores = balancer.scores(
         [Provider("fast"), Provider("slow"), Provider("full", limit=10), Provider("half", 0.5)], now
     )
     assert {each.provider.key: each.total for each in scores} == pytest.approx({
@@ -37,37 +39,37 @@ def test_a_score_by_hand() -> None:
 
 
 def test_failures_count_against_a_provider_and_are_forgotten() -> None:
-    scheduler = Scheduler[str]()
+    balancer = LoadBalancer[str]()
     for _ in range(20):
-        seen(scheduler, "broken", 1, succeeded=False, at=SECOND)
+        seen(balancer, "broken", 1, succeeded=False, at=SECOND)
     both = [Provider("broken"), Provider("well")]
-    assert scheduler.scores(both, SECOND)[1].performance < 0.01
-    seen(scheduler, "well", 1, at=41 * SECOND)
-    assert scheduler.scores(both, 41 * SECOND)[1].performance > 0.99
+    assert balancer.scores(both, SECOND)[1].performance < 0.01
+    seen(balancer, "well", 1, at=41 * SECOND)
+    assert balancer.scores(both, 41 * SECOND)[1].performance > 0.99
 
 
 def test_many_callers_do_not_all_choose_the_same() -> None:
     """A hundred callers who see the same three providers, nearly equally good."""
     chosen = Counter()
     for seed in range(100):
-        scheduler = Scheduler[str]()
+        balancer = LoadBalancer[str]()
         for key, ms in (("a", 10.0), ("b", 10.5), ("c", 11.0)):
-            seen(scheduler, key, ms, at=SECOND)
-        chosen[scheduler.order([Provider(key) for key in "abc"], SECOND, Random(seed))[0].provider.key] += 1
+            seen(balancer, key, ms, at=SECOND)
+        chosen[balancer.order([Provider(key) for key in "abc"], SECOND, Random(seed))[0].provider.key] += 1
     assert max(chosen.values()) < 80 and len(chosen) >= 2
 
 
 def test_a_slow_provider_loses_its_share_and_gets_it_back() -> None:
-    scheduler, rng, now = Scheduler[str](), Random(1), SECOND
+    balancer, rng, now = LoadBalancer[str](), Random(1), SECOND
 
     def share(ms: dict[str, float], calls: int) -> float:
         nonlocal now
         taken = Counter()
         for _ in range(calls):
-            key = scheduler.order([Provider("a"), Provider("b")], now, rng)[0].provider.key
+            key = balancer.order([Provider("a"), Provider("b")], now, rng)[0].provider.key
             taken[key] += 1
             now += int(ms[key] * 1e6)
-            seen(scheduler, key, ms[key], at=now)
+            seen(balancer, key, ms[key], at=now)
         return taken["a"] / calls
 
     assert 0.3 < share({"a": 10, "b": 10}, 200) < 0.7
@@ -77,12 +79,12 @@ def test_a_slow_provider_loses_its_share_and_gets_it_back() -> None:
 
 
 def test_who_calls_rarely_mostly_gets_the_fast_one_and_tries_the_slow_one_again() -> None:
-    scheduler, rng, taken = Scheduler[str](), Random(1), Counter[str]()
+    balancer, rng, taken = LoadBalancer[str](), Random(1), Counter[str]()
     for minute in range(1, 201):
         now = minute * 60 * SECOND
-        key = scheduler.order([Provider("fast"), Provider("slow")], now, rng)[0].provider.key
+        key = balancer.order([Provider("fast"), Provider("slow")], now, rng)[0].provider.key
         taken[key] += 1
-        seen(scheduler, key, {"fast": 10, "slow": 100}[key], at=now)
+        seen(balancer, key, {"fast": 10, "slow": 100}[key], at=now)
     assert 10 < taken["slow"] < 50
 
 
@@ -91,14 +93,14 @@ def test_who_calls_rarely_mostly_gets_the_fast_one_and_tries_the_slow_one_again(
     st.integers(0, 10**6),
 )
 def test_an_order_has_everybody_once_with_scores_from_0_to_1(history, seed) -> None:
-    scheduler, now = Scheduler[str](), SECOND
+    balancer, now = LoadBalancer[str](), SECOND
     for key, ms, succeeded, running in history:
         now += SECOND
-        seen(scheduler, key, ms, succeeded=succeeded, at=now, running=running)
-    order = scheduler.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed))
+        seen(balancer, key, ms, succeeded=succeeded, at=now, running=running)
+    order = balancer.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed))
     assert sorted(each.provider.key for each in order) == list("abcd")
     assert all(0 <= part <= 1 + 1e-9 for each in order for part in (each.total, each.performance, each.free))
-    assert scheduler.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed)) == order
+    assert balancer.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed)) == order
 
 
 def test_weights_are_checked() -> None:

@@ -15,7 +15,7 @@ from gossamer import Agent, HandlerFailed, ProvidersBusy, TaskContext, TaskFaile
 from gossamer.blocking import BlockingTaskContext
 from gossamer.sim import World
 from mesh.extensions.agents.breakers import Breakers
-from mesh.extensions.agents.provider_choice import SECOND, Provider, Scheduler
+from mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 
 
 def sleeper(slots: int = 1) -> Agent:
@@ -316,10 +316,10 @@ def test_a_step_keeps_the_results_and_errors_of_call_each_through_a_replay(world
 
 
 def test_quick_failures_do_not_lower_the_score_of_others() -> None:
-    scheduler = Scheduler[str]()
-    scheduler.ended("broken", SECOND, took_ns=1000, succeeded=False)
-    scheduler.ended("healthy", SECOND, took_ns=8 * SECOND, succeeded=True)
-    scores = scheduler.scores([Provider("broken"), Provider("healthy")], SECOND)
+    balancer = LoadBalancer[str]()
+    balancer.ended("broken", SECOND, took_ns=1000, succeeded=False)
+    balancer.ended("healthy", SECOND, took_ns=8 * SECOND, succeeded=True)
+    scores = balancer.scores([Provider("broken"), Provider("healthy")], SECOND)
     assert [(score.provider.key, score.performance) for score in scores] == [("healthy", 1), ("broken", 0)]
 
 

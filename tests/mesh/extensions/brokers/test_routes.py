@@ -383,5 +383,5 @@ def test_bodies_as_other_programs_write_them_reach_the_function(function: Any, b
     ],
 )
 def test_a_place_is_recognized_with_and_without_its_defaults(one: str, same: str, other: str) -> None:
-    marks = [BrokerEnd(Url.parse(each), lambda _: MemoryBroker(), True).mark for each in (one, same, other)]
-    assert marks[0] == marks[1] != marks[2]
+    hops = [BrokerEnd(Url.parse(each), lambda _: MemoryBroker(), True).hop for each in (one, same, other)]
+    assert hops[0] == hops[1] != hops[2]

@@ -356,7 +356,7 @@ LEAVES_A_CHILD = PROCESS.replace('sys.exit("boiled dry")', "os.fork() or sys.std
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
 async def test_a_call_ends_when_no_reply_can_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("EXIT_CHECK_S", "LAST_WORDS_S"):
+    for name in ("EXIT_CHECK_S", "EXIT_CAUSE_S"):
         monkeypatch.setattr(transports, name, 0.01)
     async with node("near") as near:
         await near.import_mcp([sys.executable, "-SIc", LEAVES_A_CHILD])
@@ -367,7 +367,7 @@ async def test_a_call_ends_when_no_reply_can_come(monkeypatch: pytest.MonkeyPatc
 
 async def test_the_error_of_a_server_has_its_cause_and_repeats_no_call(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transports, "REQUEST_BYTES_MAX", 1000)
-    monkeypatch.setattr(transports, "LAST_WORDS_S", NEVER_S)
+    monkeypatch.setattr(transports, "EXIT_CAUSE_S", NEVER_S)
     async with web_server() as server, node("near") as near:
         await near.import_mcp(f"{server.url}/mcp")
         await near.import_mcp(f"{server.url}/sse", name="older", prefix="older ")

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from mesh.extensions.gateway.http import provider_keys
 from mesh.extensions.gateway.http.oidc import Oidc
-from mesh.extensions.gateway.http.provider_keys import AGAIN_S, ANSWER_BYTES_MAX, DOUBT_S, REFRESH_S, RETRY_S, TRUST_S
+from mesh.extensions.gateway.http.provider_keys import AGAIN_S, ANSWER_BYTES_MAX, REFRESH_S, RETRY_S, STALE_S, TRUST_S
 from mesh.extensions.http.admission import Admission, Refused
 from mesh.extensions.http.callers import Caller
 
@@ -80,7 +80,7 @@ async def provider(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Provider]:
     made, app = Provider(), web.Application()
     app.router.add_get("/{path:.*}", made.handle)
     monkeypatch.setattr(provider_keys, "time", SimpleNamespace(monotonic=lambda: made.now))
-    monkeypatch.setattr(provider_keys, "DOUBT_WAIT_S", provider_keys.ANSWER_S)  # also on a slow machine
+    monkeypatch.setattr(provider_keys, "STALE_WAIT_S", provider_keys.ANSWER_S)  # also on a slow machine
     async with TestServer(app) as server:
         made.url = f"http://127.0.0.1:{server.port}"
         made.callers = Oidc(made.url, "mesh", namespaces={"ada": "team-a"})
@@ -126,7 +126,7 @@ async def test_keys_are_added_and_withdrawn(provider: Provider) -> None:
     assert await provider.who() == ADA
     provider.published, provider.now = ["old", "new"], AGAIN_S
     assert await provider.who("new", kid=None) == ADA
-    provider.published, provider.now = ["new"], AGAIN_S + DOUBT_S
+    provider.published, provider.now = ["new"], AGAIN_S + STALE_S
     assert (await provider.who(), await provider.who("new")) == (None, ADA)
 
 

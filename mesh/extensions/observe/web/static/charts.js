@@ -15,7 +15,7 @@ const CHARTS = [
   ["Calls", perSecond(figure), [["calls_per_s", "all", "busy"], ["errors_per_s", "errors", "bad"]]],
   ["Latency of calls", seconds, [["latency_s", "mean", "busy"]]],
   ["Members up", figure, [["members_up", "", "good"]]],
-  ["Processor", percent, [["cpu", "of one core", "busy"]]],
+  ["CPU", percent, [["cpu", "of one core", "busy"]]],
   ["Memory", bytes, [["memory_bytes", "", "busy"]]],
   ["Network", perSecond(bytes), [["bytes_in_per_s", "in", "busy"], ["bytes_out_per_s", "out", "good"]]],
 ];

@@ -161,7 +161,7 @@ function Members({ topology, history }) {
       ["Address", (each) => html`<code>${each.addresses[0]}</code>`, "wide"],
       ["Links", links, "wide number"],
       ["Round trip", (each) => (each.id === topology.id ? "this node" : duration(each.rtt_ms)), "wide number"],
-      ["Processor", (each) => percent(latest(history, each.id, "cpu")), "wide number"],
+      ["CPU", (each) => percent(latest(history, each.id, "cpu")), "wide number"],
       ["Memory", (each) => bytes(latest(history, each.id, "memory_bytes")), "wide number"],
     ]} />
   <//>`;
