@@ -166,7 +166,7 @@ class A2ABackend:
             case NotAllowed() as refused:
                 return str(refused)
         if isinstance(failed, SignatureVerificationError):
-            return f"its card is not signed by a trusted key: {failed}"
+            return f"the agent card is not signed by a trusted key: {failed}"
         return str(failed) if isinstance(failed, NotAllowed) else ""
 
     async def send(self, connection: str, turn: Turn, *, skill: str = "") -> Reply:

@@ -22,7 +22,7 @@ from mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_p
 from mesh.extensions.gateway.http.outbound import Token, without_secrets
 from mesh.messaging.content.part import Part
 
-NO_SKILLS = "its card lists no skills, so it has no capability yet. Use node.remote(url, backend=A2ABackend())"
+NO_SKILLS = "the agent card lists no skills, so it has no capability yet. Use node.remote(url, backend=A2ABackend())"
 PART = {"title": "Part", "type": "object", "properties": {name: {} for name in sorted(PART_FIELDS)}}
 TEXT = {
     "type": "object",
@@ -145,7 +145,7 @@ def value_of(reply: Reply) -> Any:
     question = describe(reply.parts) if reply.asks else ""
     if reply.needs_auth:
         raise RuntimeError(
-            f"the agent needs an authorization (TASK_STATE_AUTH_REQUIRED): {question or 'it names none'}"
+            f"the agent needs an authorization (TASK_STATE_AUTH_REQUIRED): {question or 'no details were given'}"
         )
     if reply.asks and not question:
         raise RuntimeError("the agent waits for input (TASK_STATE_INPUT_REQUIRED), but asks no question")

@@ -146,7 +146,7 @@ class A2AGateway(Endpoint):
         offers = {} if caller is None else await RequestInfo(self._node, caller, self.is_known, base, target).offers()
         if caller is not None and target.agent and not offers:
             what = f"no agent {target.agent!r}" + (f" with a skill {target.skill!r}" if target.skill else "")
-            return JSONResponse({"error": f"there is {what} now"}, status_code=404)
+            return JSONResponse({"error": f"{what} is available now"}, status_code=404)
         with_legacy = self._legacy_cards and version_of(request) != VERSION
         return _answer(self._signed(base, target, offers.values(), with_legacy=with_legacy), request)
 
@@ -181,7 +181,7 @@ class _ByTarget:
             target, path = Target.split(scope["path"].removeprefix(scope["root_path"]))
             scope = {**scope, "root_path": "", "path": path, TARGET: target}
             if ".well-known" in (target.agent, target.skill):
-                text = "the client has dropped the last part of the address: end the address with a slash"
+                text = "the client dropped the last path segment of the agent's URL: end the address with a slash"
                 app = JSONResponse({"error": text}, status_code=404)
         await app(scope, receive, send)
 

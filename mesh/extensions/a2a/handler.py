@@ -214,7 +214,8 @@ class Handler(RequestHandler):
         if id.startswith(PREFIX):
             await self._streams.task(info_of(context).access.scope, id)
             raise UnsupportedOperationError(
-                f"the task {id} is the stream of a capability: only get, follow or cancel it"
+                f"the task {id} is the stream of a capability, which supports only GetTask, SubscribeToTask and "
+                "CancelTask"
             )
         task = await self._tasks.named(info_of(context), id)
         context.state[TASK] = task.id
@@ -262,7 +263,7 @@ class Handler(RequestHandler):
         async with aclosing(self._each_until_stopped(context, followed)) as events:
             async for view, updates in events:
                 if is_first and view.is_over and after is None:
-                    raise UnsupportedOperationError(f"the task {task.id} has ended: get it instead")
+                    raise UnsupportedOperationError(f"the task {task.id} has ended: read it with GetTask")
                 is_first = False
                 await note_shown(task, view)
                 for each in updates:

@@ -121,7 +121,9 @@ class Push:
                 return True
             except (httpx.HTTPError, NotAllowed) as failed:
                 if pause is None or isinstance(failed, NotAllowed):
-                    log.warning("a push of the task %s to %r was given up: %s", config.task_id, config.url, failed)
+                    log.warning(
+                        "a push notification for the task %s to %r was given up: %s", config.task_id, config.url, failed
+                    )
                     break
                 await asyncio.sleep(pause)
         return False

@@ -57,7 +57,7 @@ class ReplyBuilder:
                 self._status = event.status
                 self._is_status_old = is_first and self._is_answer and self.asks
                 if self._is_mesh and OMITTED in event.metadata:
-                    raise RuntimeError(f"the stream broke, and its rest is lost: {event.metadata[OMITTED]}")
+                    raise RuntimeError(f"the stream broke, and the remaining output is lost: {event.metadata[OMITTED]}")
                 if self._is_mesh and SHAPE in event.metadata:
                     self._shape = str(event.metadata[SHAPE])
                 for place, artifact in enumerate(event.artifacts):
@@ -193,7 +193,7 @@ class ReplyBuilder:
 
     def _reply(self) -> Reply:
         if self.is_empty:
-            return Reply(error="the agent said nothing")
+            return Reply(error="the agent sent no response")
         pieces = self._pieces + ([[from_a2a(each)] for each in self._raw.parts] if self._has_message else [])
         if self._status is None:
             return Reply.of_pieces([*([each] for each in self._earlier()), *pieces], self._raw)

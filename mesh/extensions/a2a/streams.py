@@ -176,7 +176,7 @@ class StreamsExtension(Extension):
                         yield stream.add(with_parts(*item, schema))
             yield TaskStatusUpdateEvent(task_id=id, context_id=context_id, status=task.status)
         finally:
-            stream.end(TaskState.TASK_STATE_CANCELED, "its connection was closed")
+            stream.end(TaskState.TASK_STATE_CANCELED, "the client's connection was closed")
             self._ended[id] = self._running.pop(id, stream)
             if len(self._ended) > ENDED_MAX:
                 del self._ended[next(iter(self._ended))]
@@ -203,7 +203,7 @@ class StreamsExtension(Extension):
         task = await self.task(scope, id)
         holder = self._holder_of(id)
         if holder is None or task.status.state in ENDED:
-            raise UnsupportedOperationError(f"the task {id} has ended: get it instead")
+            raise UnsupportedOperationError(f"the task {id} has ended: read it with GetTask")
         wanted = Wanted(id, scope, cancel=False)
         if holder == self.context.id:
             pieces = self._pieces(wanted, holder)
@@ -219,7 +219,9 @@ class StreamsExtension(Extension):
                         received.clear()
                         yield getattr(event, event.WhichOneof("payload"))
             except NoHandler:
-                raise UnsupportedOperationError(f"the task {id} is at an older gateway: get it instead") from None
+                raise UnsupportedOperationError(
+                    f"the task {id} runs at an older gateway, which cannot share its stream: read it with GetTask"
+                ) from None
             finally:
                 await pieces.aclose()
 

@@ -337,7 +337,7 @@ class Caller:
             elif entry.limit and self.balancer.in_flight(key) >= entry.limit:
                 reason = f"the agent {entry.name!r} is at its limit of open calls"
             elif tries.assignment is not None and not tries.assignment.allows(offer):
-                reason = f"the agent {entry.name!r} has its share of the calls"
+                reason = f"the agent {entry.name!r} already has its share of this job's calls"
             else:
                 found[key] = offer
                 continue
@@ -401,7 +401,7 @@ class Caller:
         node, entry, capability = offer
         member = self._directory.member(node)
         if member is None or member.state not in ("alive", "suspect"):
-            return f"the node of {entry.name!r} does not answer"
+            return f"the node of the agent {entry.name!r} does not answer"
         if entry.state != "active":
             return f"the agent {entry.name!r} is in {entry.state}"
         if not may_call(self._own(selector), entry):
@@ -466,7 +466,7 @@ class Caller:
     def _check_retry(self, offer: Offer, tries: _Attempts, failed: Exception, retries: int | None) -> None:
         """Return if another provider may be asked after ``failed``; else raise it."""
         if isinstance(failed, msgspec.ValidationError):
-            raise HandlerFailed(offer[0], offer[2].name, f"its response cannot be read: {failed}") from None
+            raise HandlerFailed(offer[0], offer[2].name, f"malformed response from the agent: {failed}") from None
         assert isinstance(failed, MeshError)
         tries.failed = failed
         if isinstance(failed, Busy) and tries.step_try is not None:
@@ -557,7 +557,9 @@ class Answers:
                 case [None, saved] if conversation is not None:
                     conversation.saved = saved
                 case _:
-                    raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its response cannot be read")
+                    raise HandlerFailed(
+                        self._offer[0], self._offer[2].name, "malformed item in the agent's response stream"
+                    )
             return await anext(self._items), None  # there is none
         except RuntimeError:
             raise  # another read is in progress, and continues
@@ -629,7 +631,9 @@ def _result(value: Any, is_parts: bool | None, returns: Any, selector: Selector)
 def _received(transfer: Transfer, offer: Offer) -> Any:
     """Return the large result that the provider has sent ahead of its answer."""
     if transfer.results.empty():
-        raise HandlerFailed(offer[0], offer[2].name, "its response refers to a result that it has not sent")
+        raise HandlerFailed(
+            offer[0], offer[2].name, "malformed response from the agent: a large result was announced, but not sent"
+        )
     return transfer.results.get_nowait()
 
 

@@ -16,7 +16,7 @@ from mesh.extensions.agents.agent import Agent, Hook
 from mesh.state.space import Space
 from mesh.state.store import Store
 
-_REMEDY = "It ran in a thread. If it needs the event loop, write `on_loop=True` instead of `on_loop=False`."
+_REMEDY = "The hook ran in a thread. If it needs the event loop, write `on_loop=True` instead of `on_loop=False`."
 
 
 class Hooks:

@@ -44,7 +44,7 @@ def pack(value: Any, what: str) -> bytes:
     try:
         raw = packing.pack(value, limit_depth=False)
     except Mismatch as wrong:
-        raise ValueRefused(f"it cannot be encoded ({wrong})", what) from None
+        raise ValueRefused(f"the value cannot be encoded ({wrong})", what) from None
     check_bytes(len(raw), what)
     return raw
 

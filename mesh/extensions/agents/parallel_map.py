@@ -127,8 +127,8 @@ class ParallelMap:
         except BaseExceptionGroup as failed:
             error = failed.exceptions[0]
             error.add_note(
-                f"This concerns one call of call_each. {len(self._results)} of {len(self._items)} items had completed, "
-                "and others may have begun. `results` of this error has their results by index"
+                f"This error is from one call of call_each. {len(self._results)} of {len(self._items)} items had "
+                "completed, and others may have begun. `results` of this error has their results by index"
             )
             vars(error)["results"] = dict(sorted(self._results.items()))
             raise error from None
@@ -343,8 +343,8 @@ def _timeout_advice(offer: Offer) -> str:
         cause = f"That agent gets up to {slots} calls at once there. If they share a core, lower its max_concurrency"
     else:
         cause = (
-            f"{capability.name!r} has no max_concurrency, so it gets up to {LIMIT_USUAL} calls at once. If it "
-            "computes, give it max_concurrency=1, or the number of its processes"
+            f"{capability.name!r} has no max_concurrency, so it gets up to {LIMIT_USUAL} calls at once. If it is "
+            "CPU-bound, give it max_concurrency=1, or the number of its processes"
         )
     return (
         f"{cause}. If one call needs more time, raise the timeout of call_each. "

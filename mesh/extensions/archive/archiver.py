@@ -143,7 +143,7 @@ class Archiver:
     def left_behind(self) -> list[str]:
         if not self._why_left:
             return []
-        return [f"rows of its archive were not handed over ({self._why_left}): {fate(self._context)}"]
+        return [f"rows of this node's archive were not handed over ({self._why_left}): {fate(self._context)}"]
 
     async def _last_writes(self, database: Database) -> None:
         is_done = asyncio.Event()
@@ -161,6 +161,8 @@ class Archiver:
             sent = database.sent
             if not await wait_for_event(is_done, LAST_WRITE_S) and database.sent == sent:
                 log.warning(
-                    "%s lacks this node's last rows. Other members or its next run will send them", database.url
+                    "the archive database %s lacks this node's last rows. Other members send them, or this node "
+                    "after a restart",
+                    database.url,
                 )
                 return

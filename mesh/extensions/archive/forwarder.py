@@ -73,8 +73,8 @@ class Forwarder:
         elif not await driver.find(ArchiveQuery(row.kind, row.id, since_ms=row.at_ms, limit=1)):
             self._has_warned = True
             log.warning(
-                "%s lacks rows that it had taken. If it was restored or has lost data, restart the nodes with a new "
-                "value of resend= in that URL, such as today's date. They then send all that they still have",
+                "%s lacks rows that it had acknowledged. If it was restored or has lost data, restart the nodes with "
+                "a new value of resend= in that URL, such as today's date. They then send all that they still have",
                 self._database.url,
             )
         self._sample = self._database.last_sent
@@ -86,7 +86,7 @@ class Forwarder:
                 rows, damaged, seq = await self._local.unsent(BATCH_ITEMS)
                 await self._database.put(rows)
                 await self._local.mark_sent(seq)
-                self._losses.add(damaged, "they are damaged in this node's archive. Check its disk")
+                self._losses.add(damaged, "the rows are damaged in this node's archive. Check its disk")
                 if not self.unsent:
                     return
 

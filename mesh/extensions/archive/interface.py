@@ -58,7 +58,7 @@ class ArchiveRow(Struct, array_like=True, frozen=True):
         try:
             return _encode(self)
         except (OverflowError, RecursionError, TypeError, ValueError) as wrong:
-            raise RowRefused(f"its value cannot be encoded: {wrong}") from None
+            raise RowRefused(f"the row's value cannot be encoded: {wrong}") from None
 
     @staticmethod
     def unpack(packed: bytes) -> ArchiveRow:

@@ -41,4 +41,4 @@ class MemoryArchive:
 
     def _check(self) -> None:
         if self.is_down:
-            raise ConnectionError("the archive in memory is down")
+            raise ConnectionError("the in-memory archive is down")

@@ -68,7 +68,7 @@ _decode_entry = msgspec.json.Decoder(AuditEntry).decode
 
 def _require_unique(pairs: list[tuple[str, object]]) -> None:
     if len(dict(pairs)) < len(pairs):
-        raise ValueError("a key is repeated")
+        raise ValueError("malformed audit entry: duplicate JSON key")
 
 
 def read_entry(line: bytes | str) -> AuditEntry | None:

@@ -161,8 +161,11 @@ class AuditLog:
     def describe_backlog(self) -> str:
         """What waits for the disk, and why."""
         count = self._written.last - self.head.last + len(self.pending) + self._omitted.total()
-        why = self._table.fault or f"it has not answered within {FLUSH_S:g} s"
-        return f"the log lacks {count} of its latest events, which wait for the disk: {why}. Repair it before a stop"
+        why = self._table.fault or f"the write did not finish within {FLUSH_S:g} s"
+        return (
+            f"the audit log lacks {count} of its latest events, which wait for the disk: {why}. Repair the disk "
+            "before you stop the node"
+        )
 
     @contextmanager
     def reading(self) -> Iterator[None]:

@@ -35,8 +35,8 @@ BLOCK_S = 120.0  # timeout for its next block
 ASK_S = 10.0
 TRIES = 3
 RETRY_S = 2.0  # time for a link to open again
-OUTDATED = "it is refused as outdated, so upgrade it or back it up on its own machine"
-NO_BACKUPS = "it does not serve backups, so back it up on its own machine"
+OUTDATED = "the member is refused as outdated, so upgrade it or back it up on its own machine"
+NO_BACKUPS = "the member does not serve backups, so back it up on its own machine"
 
 
 @dataclass(slots=True)
@@ -198,13 +198,15 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
             report = await report_of(context, id) or Report()
             member = BackupMember(name, str(id), dict(files), report.damaged_records)
             if not is_valid(member):
-                raise BackupError("this version does not know its files, so use a node of its version")
+                raise BackupError(
+                    "the member has files that this version does not know, so back it up through a node of its version"
+                )
             yield member
             for left in member.files.values():
                 while left:
                     block = await _next(items, BLOCK_S)
                     if not isinstance(block, bytes) or not 0 < len(block) <= left:
-                        raise BackupError("it did not send the data that it had announced")
+                        raise BackupError("malformed response: the member did not send the data that it had announced")
                     left -= len(block)
                     yield block
             await _next(items, BLOCK_S)  # it ends when it has removed its copy
@@ -212,7 +214,7 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
         if isinstance(failed, NoHandler):
             why = NO_BACKUPS
         elif isinstance(failed, AnswerLost | TimeoutError):
-            why = "it has stopped answering, so check it and try again"
+            why = "the member has stopped answering, so check it and try again"
         else:
             why = str(failed)
         raise BackupError(f"{name} cannot be backed up: {why}") from failed

@@ -106,13 +106,13 @@ class BackupExtension(Extension):
         from mesh.extensions.backup.source import read_directory
 
         if self._directory is None:
-            raise BackupError("it has no data directory on a real disk")
+            raise BackupError("the node has no data directory on a real disk")
         lock = self._lock
         try:
             async with asyncio.timeout(TURN_S):
                 await lock.acquire()
         except TimeoutError:
-            raise BackupError("another backup of it is running, so wait for that") from None
+            raise BackupError("another backup of the node is running, so wait until that has finished") from None
         try:
             log.info("%s takes a backup of this node", receiver)
             audit = AuditExtension.of(self.context.node)
@@ -148,6 +148,8 @@ class BackupExtension(Extension):
     def _require_consent(self) -> None:
         context = self.context
         if not context.config.serve_backups:
-            raise BackupError("its setting serve_backups is off, so back it up on its own machine")
+            raise BackupError("the member's setting serve_backups is off, so back it up on its own machine")
         if context.rights.trust is None and context.node._secret is None and not context.node.is_loopback_only:
-            raise BackupError("an open mesh admits anyone, so it keeps its key: back it up on its own machine")
+            raise BackupError(
+                "an open mesh admits anyone, so the member does not send its private key: back it up on its own machine"
+            )

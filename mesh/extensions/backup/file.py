@@ -268,7 +268,7 @@ class BackupReader:
         file.seek(0)
         if not trailer.startswith(TRAILER):
             if MANIFEST.encode() in file.read(64):
-                raise self._damaged("it does not end with its checksum")
+                raise self._damaged("the checksum at the end of the file is missing")
             raise BackupError(
                 f"{self._name} is not a backup, or is damaged. Give a file of `gossamer backup`, "
                 "and unpack it first if you have compressed it"

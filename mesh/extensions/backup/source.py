@@ -67,5 +67,6 @@ def _folder_for(size: int, scratch: Path) -> Path:
         if shutil.disk_usage(tempfile.gettempdir()).free >= needed:
             return Path(tempfile.gettempdir())
     raise BackupError(
-        f"it needs {needed >> 20} MiB in its data directory or in TMPDIR: free them, or back it up on its own machine"
+        f"the member needs {needed >> 20} MiB in its data directory or in TMPDIR: free that space, or back it up on "
+        "its own machine"
     )

@@ -56,12 +56,12 @@ def unpack(part: bytes) -> bytes:
     if part[:1] == PLAIN:
         return part[1:]
     if part[:1] != PACKED:
-        raise ValueError("a part must begin with a format byte")
+        raise ValueError("corrupt blob part: the format byte is missing or unknown")
     unpacking = zlib.decompressobj()
     try:
         data = unpacking.decompress(part[1:], CHUNK_BYTES)
     except zlib.error as wrong:
-        raise ValueError(f"a part cannot be decompressed: {wrong}") from None
+        raise ValueError(f"corrupt blob part: decompression failed: {wrong}") from None
     if not unpacking.eof:
-        raise ValueError("a part exceeds the maximum size")
+        raise ValueError("corrupt blob part: the data is truncated or exceeds the maximum size")
     return data

@@ -353,8 +353,8 @@ class Repair:
         do_all_stop = not self._placement.is_leaving and not self._placement.away
         if do_all_stop or not self._left:
             return []
-        blobs = f"{len(self._left)} of its blobs ({sum(self._left.values())} bytes)"
-        return [f"no member that stays has confirmed {blobs}: {fate(self._context)}"]
+        blobs = f"{len(self._left)} of this node's blobs ({sum(self._left.values())} bytes)"
+        return [f"no remaining member has confirmed {blobs}: {fate(self._context)}"]
 
     async def _replicate(self) -> None:
         """Send the other copies too, after a hand-over. The remaining members repair what this misses."""

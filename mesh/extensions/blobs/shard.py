@@ -104,7 +104,7 @@ class Shard:
             return encode_reply(await self._ask(requests, batch.sender))
         except StorageFault:
             if self.store.buffer.has_ended:
-                raise Closed("what is kept here") from None
+                raise Closed("this node's blob store") from None
             raise
 
     async def _ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
@@ -138,7 +138,7 @@ class Shard:
                 if self.repair.is_due:
                     await self.repair.sweep()
             except MeshError as wrong:
-                log.warning("repairing copies failed; retrying soon: %s", wrong)
+                log.warning("repairing blob copies failed; retrying soon: %s", wrong)
 
     async def _on_list(self, batch: Request[str]) -> AsyncIterator[bytes]:
         await self.loaded.wait()

@@ -125,7 +125,9 @@ class Shape:
         if only is not None and "null" in only.kinds and (required or not is_empty):
             return dict.fromkeys(self._parts)
         if required:
-            raise Unusable(f"its body is {'empty' if is_empty else 'null'}, and the function needs {required!r:.200}")
+            raise Unusable(
+                f"the message body is {'empty' if is_empty else 'null'}, and the function needs {required!r:.200}"
+            )
         return None
 
     def _is_required(self, name: str) -> bool:
@@ -143,16 +145,20 @@ class Shape:
             if self._is_parameters and not (only and "object" in only.kinds):
                 for name in sorted(self._parts.keys() - (arguments or ())):
                     if self._is_required(name):
-                        raise Unusable(f"its body lacks the field {name!r}")
+                        raise Unusable(f"the message body lacks the field {name!r}")
                 unknown = [name for name in arguments or () if name not in self._parts]
                 if unknown and all(each.get("additionalProperties") is False for each, _ in self._options):
-                    raise Unusable(f"its body has the field {unknown[0]!r:.80}, which the function does not take")
+                    raise Unusable(
+                        f"the message body has the field {unknown[0]!r:.80}, which the function does not take"
+                    )
         elif only is None and self.kinds == {"object"}:
             if not self._is_parameters or all(len(each.get("properties") or ()) != 1 for each, _ in self._options):
                 names = f"{[*self._parts]!r:.200}"
-                raise Unusable(f"its body is not a JSON object, and the function takes named arguments: {names}")
+                raise Unusable(
+                    f"the message body is not a JSON object, and the function takes named arguments: {names}"
+                )
         elif only is not None and isinstance(arguments, str | bytes) and not only.kinds & {"string", "bytes"}:
-            raise Unusable("its body is not JSON, and the function takes neither text nor bytes")
+            raise Unusable("the message body is not JSON, and the function takes neither text nor bytes")
 
 
 def _kinds(option: Schema) -> frozenset[str]:
@@ -219,10 +225,10 @@ def _as_utf8(raw: bytes, content_type: str) -> bytes:
     if named := _CHARSET.search(content_type):
         try:
             if lookup(named[1]).name in _NOT_CHARSETS:
-                raise LookupError("it is not a charset")
+                raise LookupError("unsupported charset")
             raw = raw.decode(named[1]).encode()
         except (LookupError, ValueError) as wrong:
-            raise Unusable(f"its body cannot be read as {named[1]}: {wrong}") from None
+            raise Unusable(f"the message body cannot be read as {named[1]}: {wrong}") from None
     return raw.removeprefix(BOM_UTF8)
 
 
@@ -247,7 +253,7 @@ def _of_bytes(raw: bytes, content_type: str) -> Any:
         if kind.startswith("text/"):
             return _as_utf8(raw, content_type).decode()
     except _NOT_JSON as wrong:
-        raise Unusable(f"its body is not valid {kind[:80]}: {wrong}") from None
+        raise Unusable(f"the message body is not valid {kind[:80]}: {wrong}") from None
     try:
         return raw if kind else _json(raw)
     except _NOT_JSON:
@@ -261,7 +267,7 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape) -> dict[str, Any]:
         try:
             name = key.decode()
         except UnicodeDecodeError:
-            raise Unusable("the name of one of its fields is not UTF-8") from None
+            raise Unusable("a field name in the message is not UTF-8") from None
         wanted = shape.field(name)
         if "string" in wanted.kinds or "bytes" in wanted.kinds:
             value[name] = _plain(raw, wanted)
@@ -269,7 +275,7 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape) -> dict[str, Any]:
         try:
             value[name] = _of_field(raw, wanted)
         except _NOT_JSON:
-            raise Unusable(f"its field {name!r:.80} is not JSON, and the function takes no text there") from None
+            raise Unusable(f"the message field {name!r:.80} is not JSON, and its parameter accepts no string") from None
     return value
 
 

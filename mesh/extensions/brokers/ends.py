@@ -118,14 +118,16 @@ class Ends:
         if rejected == SOURCE:
             if not (is_inbound and broker.create(broker.url).can_reject):
                 raise ValueError(
-                    "only a source such as a RabbitMQ queue has dead letters of its own: give a URL for them"
+                    "this source has no dead letters of its own, as a RabbitMQ queue has: give a URL for them"
                 )
             return cls(broker, mesh, is_inbound, None, rejects_at_source=True)
         if not isinstance(rejected, Broker) and not is_url(rejected):
             raise ValueError("dead letters must go to a broker: give a URL such as redis://HOST?stream=rejected")
         dead, _ = _broker_end(rejected)
         if dead.hop == broker.hop:
-            raise ValueError(f"dead letters cannot go to {broker}, which the route itself uses: name another place")
+            raise ValueError(
+                f"dead letters cannot go to {broker}, which the route itself uses: name another queue, stream or topic"
+            )
         return cls(broker, mesh, is_inbound, dead)
 
     def __str__(self) -> str:

@@ -158,7 +158,7 @@ def _as_adapter(report: RouteReport) -> dict[str, Any]:
     detail = f"on {report.node}"
     remedy = report.remedy
     if report.state == "stopped":
-        detail = f"it has stopped on {report.node}"
+        detail = f"the route has stopped on {report.node}"
         remedy += f". If it is no longer needed: gossamer routes --dismiss {shlex.quote(report.route)}"
     return {
         "kind": "route",

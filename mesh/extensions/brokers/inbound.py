@@ -84,7 +84,7 @@ class Inbound(Flow):
         except MemoryError:
             raise AdapterError(
                 "this process has too little memory for the next messages",
-                "Give it more, lower read_ahead= in the URL, or remove the largest message",
+                "Give the process more memory, lower read_ahead= in the URL, or remove the largest message",
             ) from None
         finally:
             self._session = None
@@ -169,17 +169,17 @@ class _Session:
         if broker.is_durable:
             self._count_dropped()
         elif self._held.count:
-            flow.lose(self._held.count, "the connection to the broker has ended before they were delivered")
+            flow.lose(self._held.count, "the connection to the broker has ended before the messages were delivered")
         if broker.returns_max is not None:
             unfinished = (record for partition in self._partitions.values() for record in partition.unfinished())
             if count := sum(record.deliveries == broker.returns_max + 1 for record in unfinished):
-                reason = f"the broker drops them after {broker.returns_max} returns, or passes them to its dead letters"
+                reason = f"the broker drops or dead-letters messages after {broker.returns_max} returns"
                 flow.lose(count, reason)
 
     def _count_dropped(self) -> None:
         if self._broker.lost > self._lost:
             self._flow.lose(
-                self._broker.lost - self._lost, "the broker has dropped them before the route had read them"
+                self._broker.lost - self._lost, "the broker has dropped the messages before the route had read them"
             )
             self._lost = self._broker.lost
 
@@ -282,7 +282,10 @@ class _Session:
             while job.parts and await self._deliver_part(job):
                 pass
         except MemoryError:
-            self._flow.fail("this process has too little memory for a message", "Give it more, or remove the message")
+            self._flow.fail(
+                "this process has too little memory for a message",
+                "Give the process more memory, or remove the message",
+            )
         except Exception as failed:
             log.exception("the route %s has failed", self._flow.name)
             self._flow.fail(summary(failed), "This is a bug in gossamer; please report it")
@@ -329,9 +332,13 @@ class _Session:
         """Raise ``Unusable`` if the broker reports a record as too large, or as delivered too often."""
         for record in records:
             if record.omitted_bytes:
-                raise Unusable(f"its body of {record.omitted_bytes:,} bytes is too large, and was left in the source")
+                raise Unusable(
+                    f"the message body of {record.omitted_bytes:,} bytes is too large, and was left in the source"
+                )
             if record.deliveries > self._deliveries_max:
-                raise Unusable(f"it was delivered {record.deliveries - 1} times, but the route always stopped early")
+                raise Unusable(
+                    f"the message was delivered {record.deliveries - 1} times, but the route always stopped early"
+                )
 
     async def _reject_at_source(self, job: _Job, reason: str) -> bool:
         (record,) = job.parts[-1]
@@ -368,7 +375,7 @@ class _Session:
                     publications.popleft()
                     flow.counts.delivered += 1
             except (Exception, asyncio.CancelledError):
-                flow.lose(len(publications), "the route was interrupted after it had acknowledged them")
+                flow.lose(len(publications), "the route was interrupted after it had acknowledged the messages")
                 raise
             finally:
                 self._release(records)

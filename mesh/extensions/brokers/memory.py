@@ -107,7 +107,7 @@ class MemoryBroker(Broker):
                 self._append(each)
         await self._travel()
         if large:
-            raise RecordsRefused(dict.fromkeys(large, f"its body has more than {BODY_BYTES_MAX} bytes"))
+            raise RecordsRefused(dict.fromkeys(large, f"the message body has more than {BODY_BYTES_MAX} bytes"))
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
         await self._travel()

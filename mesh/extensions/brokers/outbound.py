@@ -163,7 +163,7 @@ class FromTopics(_Outbound):
     def _count_dropped(self) -> None:
         if (count := self._messages.dropped - self._dropped) > 0:
             self._dropped += count
-            self.lose(count, "the broker was slower than the publishers, or this node has missed them in the mesh")
+            self.lose(count, "the broker was slower than the publishers, or this node has missed messages in the mesh")
 
     async def drain(self) -> None:
         if not self._table.is_first(self.name):
@@ -192,7 +192,7 @@ class FromTopics(_Outbound):
         if self._unsent:  # else nothing has held up the subscription
             self._count_dropped()
             unread = len([None async for _ in self._messages])
-            self.lose(self._unsent + unread, "the route has stopped before the broker had confirmed them")
+            self.lose(self._unsent + unread, "the route has stopped before the broker had confirmed the messages")
         await super().close()
 
 

@@ -113,7 +113,8 @@ class RabbitBroker(Broker):
             if await self._is_blocked():
                 raise AdapterError(
                     "RabbitMQ blocks publishers, because it is low on memory or disk space",
-                    "Let consumers empty its queues, or give it more; `rabbitmq-diagnostics alarms` shows which",
+                    "Let consumers empty its queues, or give it more resources; `rabbitmq-diagnostics alarms` shows "
+                    "which",
                 ) from None
             raise TimeoutError(f"no confirmation within {SEND_S:g} s") from None
 
@@ -143,7 +144,9 @@ class RabbitBroker(Broker):
                     elif isinstance(outcome, aiormq.DeliveryError):
                         # Later ones may have taken a freed place. They are sent again, so that the newest comes last.
                         raise BrokerFull(
-                            "a queue did not take a message", "Check whether it is at its max-length", confirmed
+                            "a RabbitMQ queue did not take a message",
+                            "Check whether it is at its max-length",
+                            confirmed,
                         )
                     elif isinstance(outcome, BaseException):
                         raise outcome
@@ -331,7 +334,7 @@ class RabbitBroker(Broker):
             ("headers have", "".join(f"{name}......{text}" for name, text in record.headers.items()), HEADER_BYTES_MAX),
         ):
             if len(text.encode()) > bytes_max:
-                return f"its {what} more than {bytes_max:,} bytes"
+                return f"the message's {what} more than {bytes_max:,} bytes"
         return ""
 
     async def _publish(self, record: Record) -> None:

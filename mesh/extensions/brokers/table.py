@@ -115,7 +115,7 @@ class RouteTable:
                 if row.failed_ms is not None:
                     yield route, row
                 elif self._has_lost_node(key, row):
-                    problem = "its node has crashed, or is unreachable"
+                    problem = "the route's node has crashed, or is unreachable"
                     yield route, msgspec.structs.replace(row, problem=problem, remedy="Start it again")
 
     def _has_lost_node(self, key: str, row: Row) -> bool:

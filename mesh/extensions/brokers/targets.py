@@ -140,7 +140,7 @@ class TaskTarget(_Function):
             if has_agent:
                 raise
             raise NotNow(
-                f"no agent offers the task {end.name!r}, and a message does not fit the last: {wrong}"
+                f"no agent offers the task {end.name!r}, and a message does not fit the last known parameters: {wrong}"
             ) from None
         # A sender may use an id twice by mistake. With another body, that is another message.
         digest = blake2b(bodies.as_bytes(record.body), digest_size=8).hexdigest()
@@ -274,7 +274,7 @@ class TopicTarget(Target):
             if self._pattern is not None:
                 check_topic(topic)
                 if not self._pattern.matches(topic):
-                    raise ValueError(f"its subject {topic!r} does not match {self._end.name!r}")
+                    raise ValueError(f"the message subject {topic!r} does not match {self._end.name!r}")
             body = Encoded(encode_value(value))
         except (ValueError, ValueRefused) as wrong:
             raise Unusable(wrong) from None

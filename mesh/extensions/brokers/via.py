@@ -51,5 +51,5 @@ def has_left_topic(via: str, mesh: bytes, topic: str) -> bool:
 def with_hop(via: str, hop: str) -> str:
     """Append a hop to the header. Raises ``Unusable``."""
     if len(longer := f"{via},{hop}" if via else hop) > VIA_CHARS_MAX or not longer.isascii():
-        raise Unusable(f"its header `via` is not ASCII, or would have more than {VIA_CHARS_MAX} characters")
+        raise Unusable(f"the message header `via` is not ASCII, or would have more than {VIA_CHARS_MAX} characters")
     return longer

@@ -70,7 +70,9 @@ class Push:
             except BlobsFull as full:
                 with suppress(MeshError):
                     await self._release_own_blobs()
-                raise FolderError(f"{self._root} does not fit, so the folder keeps its version. {full}") from full
+                raise FolderError(
+                    f"{self._root} does not fit on the members' disks, so the folder keeps its version. {full}"
+                ) from full
             yield await self._publish(tree, blob)
 
     def _plan(self) -> tuple[Tree, list[Transfer]]:

@@ -86,7 +86,7 @@ class Tokens:
             self._callers = {_digest(key): Caller(*holder) for key, holder in holders.items()}
             self._holders = holders
         if (caller := self._callers.get(_digest(token))) is None:
-            self._refusals.add(f"its token is not known (from {(scope.get('client') or ('?',))[0]})")
+            self._refusals.add(f"the bearer token is not known (from {(scope.get('client') or ('?',))[0]})")
         return caller
 
     @classmethod

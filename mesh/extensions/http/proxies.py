@@ -38,7 +38,7 @@ class PublicAddress:
 
     def __post_init__(self) -> None:
         if self.scheme not in ("http", "https"):
-            raise ValueError("it does not begin with http:// or https://")
+            raise ValueError("the scheme must be http:// or https://")
         if not HOST.fullmatch(self.host):
             raise ValueError("the host is not a name or an IP address, with an optional port")
         if not PREFIX.fullmatch(self.prefix):
@@ -50,7 +50,7 @@ class PublicAddress:
         try:
             parts = urlsplit(url.strip())
             if parts.query or parts.fragment:
-                raise ValueError("it has a query or a fragment")
+                raise ValueError("a query or a fragment is not allowed")
             return cls(parts.scheme, parts.netloc.lower(), parts.path.rstrip("/"))
         except ValueError as wrong:
             raise ValueError(f"{url!r} is not a public URL such as https://example.com/team: {wrong}") from None

@@ -35,7 +35,7 @@ class Content:
 def parse(raw: bytes) -> Content:
     """Read lines of the form ``TOKEN [NAME [NAMESPACE]]``. A problem never shows a token."""
     if len(raw) > FILE_BYTES_MAX:
-        return Content(problems=[f"it has more than {FILE_BYTES_MAX} bytes: is it the right file?"])
+        return Content(problems=[f"the token file has more than {FILE_BYTES_MAX} bytes: is it the right file?"])
     is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = raw.decode("utf-16" if is_wide else "utf-8", "replace")  # a comment may have any encoding
     lines = text.splitlines()
@@ -77,7 +77,7 @@ def _problem(words: list[str]) -> str:
     if any("\ufffd" in each or "\0" in each for each in words):
         return "unsupported encoding: save the file as UTF-8"
     if len(words) > 3:
-        return "write TOKEN NAME NAMESPACE, the last two if needed"
+        return "write TOKEN NAME NAMESPACE; the name and the namespace are optional"
     if len(words[0]) < TOKEN_CHARS_LEAST:
         return f"the token must come first, with at least {TOKEN_CHARS_LEAST} characters: `gossamer secret` prints one"
     return ""
@@ -136,7 +136,7 @@ class TokenFile:
             raw = _read(self._path)
         except OSError as failed:
             self._raw = b""
-            self._content = Content(problems=[f"it cannot be read: {failed.strerror}"])
+            self._content = Content(problems=[f"the token file cannot be read: {failed.strerror}"])
         else:
             if raw != self._raw or not raw:
                 self._content = parse(raw)
@@ -147,7 +147,7 @@ class TokenFile:
         else:
             holders = self._holders | content.holders
         if self._is_settled and (content.problems or not holders):
-            problem = next(iter(content.problems), "it has no token")
+            problem = next(iter(content.problems), "the file has no token")
             log.warning("%s, %s; %d tokens are valid now", self._path, problem, len(holders))
         if holders != self._holders:
             self._holders = holders

@@ -199,7 +199,7 @@ class Session(Connection):
             case MCPError(code=types.CONNECTION_CLOSED) if self.has_ended:
                 return Failure(await self._way.ended())
             case OSError() as refused if isinstance(self._way, Process):
-                return Failure(f"it cannot be started: {refused}")
+                return Failure(f"the server cannot be started: {refused}")
             case other:
                 return Failure(cause_of(other))
 

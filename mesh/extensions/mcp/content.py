@@ -233,7 +233,7 @@ def check_result(result: types.CallToolResult, schema: Schema | None) -> None:
     """
     if schema is not None:
         has_data = "structured_content" in result.model_fields_set
-        if misfit := _misfit(result.structured_content, schema) if has_data else "it has no structured content":
+        if misfit := _misfit(result.structured_content, schema) if has_data else "the result has no structured content":
             why = f"the tool has run, but its result does not fit its output schema: {misfit}"
             raise ValueError(f"{why}. It returned: {_whole(result):.1000}")
 

@@ -40,7 +40,7 @@ async def all_tools(fetch: Callable[[str | None], Awaitable[types.ListToolsResul
         found += page.tools
         if (cursor := page.next_cursor) is None:
             return found
-    raise Failure(f"its list of tools has more than {PAGES_MAX} pages")
+    raise Failure(f"the server's list of tools has more than {PAGES_MAX} pages")
 
 
 def valid_tools(page: dict[str, Any], version: str) -> tuple[list[Any], list[str]]:

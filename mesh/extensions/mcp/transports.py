@@ -78,7 +78,7 @@ class Process:
         if self._copying is not None:
             await asyncio.to_thread(self._copying.join, EXIT_CAUSE_S)
         last = " | ".join([*self._last])[-LAST_CHARS:]
-        return "its process has ended" + (f"; its last output was: {last}" if last else "")
+        return "the server process has ended" + (f"; its last output was: {last}" if last else "")
 
 
 def _copy(pipe: int, last: deque[str]) -> None:
@@ -148,7 +148,7 @@ class Web:
             ) as streams:
                 yield streams
         except* httpx2.SSEError as failed:
-            note(f"its stream of events cannot be read: {cause_of(failed)}")
+            note(f"the server's event stream cannot be read: {cause_of(failed)}")
             raise
 
     async def watch(self) -> None:
@@ -158,7 +158,7 @@ class Web:
         """Say why the connection has ended."""
         if (broken := self._broken) is not None:
             await asyncio.wait([broken], timeout=EXIT_CAUSE_S)  # the SDK fails the requests before it raises the cause
-        return broken.result() if broken is not None and broken.done() else "it has closed the connection"
+        return broken.result() if broken is not None and broken.done() else "the server has closed the connection"
 
     def _client(self, on_response: Any) -> Any:
         hooks = {"request": [self._prepare], "response": [on_response]}

@@ -133,7 +133,7 @@ class PrivateContext(Context):
 
     def _name_for(self, to: NodeId, name: str) -> str:
         if not self.members.is_inside(to):
-            raise NotReached(to, f"it is not in the private namespace {self.namespace!r}")
+            raise NotReached(to, f"the member is not in the private namespace {self.namespace!r}")
         return private_name(name, self.namespace)
 
     # -- members -----------------------------------------------------------------------------------------------------

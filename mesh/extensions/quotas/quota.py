@@ -416,11 +416,11 @@ class HandOver:
             others = [peer for peer in context.peers.values() if peer.id != context.id]
             lasting = [peer for peer in others if peer.has_disk or (peer.state != "left" and peer.status != "stopping")]
             is_missed = bool(lasting) if others else context.joins
-            outcome = "they are lost, since it has no disk. Give it a data directory"
+            outcome = "they are lost, since this node has no disk. Give it a data directory"
         if not is_missed:
             return []
         return [
-            f"no member has taken its {units} units of the quota {quota.key!r}: {outcome}"
+            f"no member has taken this node's {units} units of the quota {quota.key!r}: {outcome}"
             for quota in self._quotas()
             if (units := quota.ledger.counter.rights)
         ]

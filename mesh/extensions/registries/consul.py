@@ -78,7 +78,9 @@ class ConsulRegistry(Registry):
         try:
             entries = [_entry(each) for each in msgspec.json.decode(raw, type=list[_Instance])]
         except msgspec.DecodeError:
-            raise AdapterError("its response is not from Consul", "Give the HTTP port of a Consul agent") from None
+            raise AdapterError(
+                "the server's response is not from Consul", "Give the HTTP port of a Consul agent"
+            ) from None
         # Consul leaves out what a token may not read, without an error. A cluster always has a node.
         if not entries and (await self._request("GET", "catalog/nodes"))[1].strip() == b"[]":
             raise self._refusal(403, b"")
@@ -147,7 +149,7 @@ class ConsulRegistry(Registry):
                 raw += chunk
                 if len(raw) > ANSWER_BYTES_MAX:
                     raise AdapterError(
-                        f"its response exceeds {ANSWER_BYTES_MAX} bytes", "Give the mesh its own service"
+                        f"Consul's response exceeds {ANSWER_BYTES_MAX} bytes", "Give the mesh its own service"
                     )
             return response.status, bytes(raw)
 

@@ -68,5 +68,5 @@ class Source:
             except TimeoutError:
                 raise AdapterError(f"no answer within {LOOK_UP_S:g} s") from None
         if not listing.hints:
-            raise AdapterError(f"it lists no node of this mesh ({listing})")
+            raise AdapterError(f"the registry lists no node of this mesh ({listing})")
         return listing.hints

@@ -140,7 +140,7 @@ class Batcher(Generic[Q, A]):
         while self._lingering:
             member, timer = self._lingering.popitem()
             timer.cancel()
-            self._queues.pop(member).fail(Closed("what was asked of keepers"))
+            self._queues.pop(member).fail(Closed("a pending storage request"))
 
     def round_trip_s(self, member: NodeId) -> float:
         """Return how long ``member`` usually takes to answer, or infinity unless it has answered its last batch."""
@@ -197,7 +197,7 @@ class Batcher(Generic[Q, A]):
         finally:
             del self._queues[member]
             if waiting or queue.in_flight:
-                queue.fail(Closed("what was asked of keepers"))
+                queue.fail(Closed("a pending storage request"))
 
     async def _outcomes(self, member: NodeId, requests: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:
         """Send ``requests`` in one batch and return the answers. ``raws`` are their encodings."""
@@ -212,7 +212,9 @@ class Batcher(Generic[Q, A]):
         except MeshError as wrong:
             return [wrong] * len(requests)
         except msgspec.MsgspecError as wrong:
-            return [HandlerFailed(member, self._name, f"its response cannot be read: {wrong}")] * len(requests)
+            return [HandlerFailed(member, self._name, f"malformed response to a storage request: {wrong}")] * len(
+                requests
+            )
 
     async def _request(self, member: NodeId, raw: bytes) -> Any:
         if not self._context.is_linked(member):

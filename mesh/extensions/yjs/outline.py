@@ -72,7 +72,7 @@ class Outline(Decoder):
 
     def _byte(self) -> int:
         if self._offset >= len(self._data):
-            raise InvalidMessage("the update is truncated")
+            raise InvalidMessage("malformed Yjs update: the data is truncated")
         self._offset += 1
         return self._data[self._offset - 1]
 
@@ -118,7 +118,7 @@ class Outline(Decoder):
                 self.pairs[client, clock + length - 1] = (start, pair.start())
             return length + len(string[offset:].decode())
         except UnicodeDecodeError:
-            raise InvalidMessage("a string is not UTF-8") from None
+            raise InvalidMessage("malformed Yjs update: a string is not UTF-8") from None
 
     def _content(self, content: int) -> int:
         match content:

@@ -67,14 +67,14 @@ class Decoder:
             if byte < 0x80 and number < 1 << 53:  # the limit of JavaScript
                 self._offset += index + 1
                 return number
-        raise InvalidMessage("a number is truncated or too large")
+        raise InvalidMessage("malformed Yjs message: a number is truncated or too large")
 
     def buffer(self) -> bytes:
         length = self.number()
         start = self._offset
         self._offset += length
         if self._offset > len(self._data):
-            raise InvalidMessage("the message is truncated")
+            raise InvalidMessage("malformed Yjs message: the data is truncated")
         return self._data[start : self._offset]
 
 
@@ -114,7 +114,7 @@ def decode_awareness(payload: bytes) -> list[Awareness]:
         try:
             json.loads(entry.state.decode(), parse_constant=_refuse)  # it would otherwise raise in every browser
         except (ValueError, RecursionError):
-            raise InvalidMessage("an awareness state is not JSON") from None
+            raise InvalidMessage("malformed Yjs message: an awareness state is not JSON") from None
     return entries
 
 

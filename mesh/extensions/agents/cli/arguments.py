@@ -91,7 +91,9 @@ class Input:
         if pair and takes_text and nearest(pair.name.partition(".")[0], expected.fields or ()) is None:
             # Programs pass a text such as "a=b" to a function with one parameter.
             remedy = f"write {shlex.quote(f'{only}={word}'):.200} to avoid this warning"
-            return Reading(word, [(f"{what} has no field {pair.name!r}, so all of the text is its {only!r}", remedy)])
+            return Reading(
+                word, [(f"{what} has no field {pair.name!r}, so the whole text is passed as {only!r}", remedy)]
+            )
         value, pairs = self._split(expected, bare)
         if pairs:
             value = _with_pairs(value, pairs, expected, what)
@@ -155,7 +157,7 @@ class Input:
         for word in words:
             if (pair := Pair.of(word)) is None:
                 remedy = "write each argument as NAME=VALUE, and quote values with spaces: topic='green tea'"
-                raise Misused(f"{word!r:.80} has no name", remedy)
+                raise Misused(f"the argument {word!r:.80} has no name", remedy)
             pairs.append(pair)
         saved, pairs = ([_as_declared(each, expected) for each in some] for some in (saved, pairs))
         typed = tuple(f"{each.name}." for each in pairs)
@@ -228,7 +230,7 @@ def _as_expected(value: Any, expected: Expected, warnings: list[Complaint], dept
             for key, each in value.items()
         }
         if len(found) < len(value):
-            raise ValueUnreadable("two keys of an object are the same number")
+            raise ValueUnreadable("two keys of a JSON object convert to the same number")
         return found
     if isinstance(value, list):
         return [_as_expected(each, expected.item(at), warnings, depth + 1) for at, each in enumerate(value)]

@@ -25,7 +25,7 @@ from mesh.extensions.records.extension import RecordsExtension
 CREW_S = 600.0  # timeout for the crew's first node, whose program may load a large model
 MEMBERS_S = 60.0  # timeout for each further stage
 POLL_S = 0.05  # the conditions have no event: other processes and several parts of the node change them
-_REMEDY = "its data is unchanged, and it tries again when the crew starts again"
+_REMEDY = "this node's data is unchanged; the hand-over is retried when the crew starts again"
 
 
 async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None:

@@ -11,8 +11,8 @@ from mesh.extensions.agents.cli.schemas import Expected
 Kind: TypeAlias = Literal["tasks", "capabilities"]
 
 _OTHER: dict[Kind, tuple[Kind, str]] = {
-    "tasks": ("capabilities", "it is a capability: use `gossamer call`"),
-    "capabilities": ("tasks", "it is a task: use `gossamer task submit`"),
+    "tasks": ("capabilities", "this name is a capability: use `gossamer call`"),
+    "capabilities": ("tasks", "this name is a task: use `gossamer task submit`"),
 }
 
 
@@ -55,7 +55,7 @@ class Offers:
             return choices(self._agent, sorted(each["name"] for each in here), "agents")
         if self.has(name):
             versions = sorted({offer["version"] or "none" for each, offer in self._offers() if each == name})
-            return f"its versions are: {', '.join(versions)}"
+            return f"the available versions are: {', '.join(versions)}"
         if self._agent is not None and (others := sorted(each["name"] for each in here if name in each[self._kind])):
             return choices(self._agent, others, "agents that offer it")
         if any(name in each[other] for each in self._agents):

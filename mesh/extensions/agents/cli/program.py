@@ -22,7 +22,7 @@ def agents_in(target: Path, folder: Path | None = None) -> tuple[Agent, ...]:
     module = load_module(target, remedy, folder)
     found = tuple(dict.fromkeys(each for each in vars(module).values() if isinstance(each, Agent)))
     if not found:
-        raise ControlError(f"{target} defines no agent", 'write in it: agent = Agent("name")')
+        raise ControlError(f"{target} defines no agent", 'define one at module level: agent = Agent("name")')
     if (settings := os.environ.get(AGENT_VARIABLE)) is not None:
         _configure(target, found, AgentSettings.decode(settings))
     return found

@@ -98,7 +98,7 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
     try:
         return msgspec.json.decode(first, type=Head), lines
     except (msgspec.MsgspecError, ValueError):
-        remedy = "it was altered, or is not from `gossamer audit export`"
+        remedy = "the log was altered, or is not from `gossamer audit export`"
         raise ControlError(f"{file or 'the log'} does not begin with the head of an audit log", remedy) from None
 
 

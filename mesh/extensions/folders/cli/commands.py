@@ -68,7 +68,7 @@ def push(
         if pushed["copies"] < copies:
             complain(f"stored on {pushed['copies']} of {copies} members: no more with a disk and free space are online")
         for member in pushed["silent"]:
-            complain(f"{member} does not answer", "it gets this version when it reconnects")
+            complain(f"{member} does not answer", "that member gets this version when it reconnects")
         _print_audience(pushed, out)
         runners = _wait_for_runners(client, pushed, timeout, out)
     if as_json:
@@ -123,7 +123,7 @@ def _ask_outcome(client: Client, runner: str, stamp: int, deadline: float) -> di
             return dict(client.ask("folder-outcome", wait=left_s + WAIT_S, runner=runner, stamp=stamp, timeout=left_s))
         except Unanswered:
             if time.monotonic() > deadline:
-                return {"version": None, "error": "its outcome is unknown, since the node on this machine has stopped"}
+                return {"version": None, "error": "the outcome is unknown, since the node on this machine has stopped"}
             time.sleep(RECONNECT_S)
 
 

@@ -165,7 +165,7 @@ class FolderSupervisor(Supervisor):
             report = await self._next_report(None if self._head is None else LOAD_S)
         except TimeoutError:
             self._process.kill()
-            return f"it has not started within {LOAD_S:g} s"
+            return f"the node has not started within {LOAD_S:g} s"
         if report.is_ready:
             return None
         with suppress(TimeoutError):
@@ -205,4 +205,8 @@ class FolderSupervisor(Supervisor):
 
 def _describe_exit(process: asyncio.subprocess.Process) -> str:
     code = process.returncode or 0
-    return f"its process was killed by signal {-code}" if code < 0 else f"its process ended with exit code {code}"
+    return (
+        f"the node's process was killed by signal {-code}"
+        if code < 0
+        else f"the node's process ended with exit code {code}"
+    )

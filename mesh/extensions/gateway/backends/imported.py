@@ -183,7 +183,7 @@ class Imported:
         """Log the tools that cannot be offered, if they are others than before."""
         names = Counter(each.name for each in tools)
         twice = [
-            f"of its {count} tools named {name!r:.100}, only the last is used"
+            f"of the server's {count} tools named {name!r:.100}, only the last is used"
             for name, count in names.items()
             if count > 1
         ]
@@ -299,5 +299,7 @@ def cause_of(failed: BaseException) -> str:
     """Return in one line why a server cannot be used. Libraries wrap the cause in groups and in errors of their own."""
     while isinstance(failed, BaseExceptionGroup):
         failed = failed.exceptions[0]
-    text = str(failed) or ("it did not answer in time" if isinstance(failed, TimeoutError) else type(failed).__name__)
+    text = str(failed) or (
+        "the server did not answer in time" if isinstance(failed, TimeoutError) else type(failed).__name__
+    )
     return "".join(each if each.isprintable() else " " for each in text[:PROBLEM_CHARS_MAX])

@@ -43,7 +43,7 @@ def main(
     """Run a gateway node that joins with the settings of the node that gave the invitation."""
     wanted = Gateways.read(gateways)
     if wanted.a2a is wanted.mcp is None:
-        raise Misused("no gateway was named", "add --a2a HOST:PORT or --mcp HOST:PORT")
+        raise Misused("no gateway address was given", "add --a2a HOST:PORT or --mcp HOST:PORT")
     check_invited(invitation, invite, "gateway")
     known = invitation["secret_file"]
     options = UpOptions(

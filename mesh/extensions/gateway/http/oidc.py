@@ -59,11 +59,11 @@ class Oidc(IssuedTokens):
         try:
             name = self._name_in(await self._claims(token))
         except jwt.InvalidAudienceError:
-            self._refusals.add(f"its token is not for the audience {self._audience!r}")
+            self._refusals.add(f"the token is not for the audience {self._audience!r}")
         except (jwt.ExpiredSignatureError, jwt.ImmatureSignatureError) as wrong:
-            self._refusals.add(f"its token is not valid now, by the clock of this machine: {wrong}")
+            self._refusals.add(f"the token is not valid now, by the clock of this machine: {wrong}")
         except jwt.PyJWTError as wrong:
-            self._refusals.add(f"its token is invalid: {wrong}")
+            self._refusals.add(f"the token is invalid: {wrong}")
         else:
             return Caller(name, self._namespaces.get(name, "default"))
         return None
@@ -72,7 +72,7 @@ class Oidc(IssuedTokens):
         """Return the caller's name. Raises ``jwt.PyJWTError`` for a value that all unnamed users would share."""
         value = claims[self._claim]
         if isinstance(value, bool) or not str(value).strip("[]{}' \t\r\n"):
-            raise jwt.InvalidTokenError(f"its claim {self._claim!r} is {value!r:.20}, which names no caller")
+            raise jwt.InvalidTokenError(f"the claim {self._claim!r} is {value!r:.20}, which names no caller")
         return str(value)
 
     async def _claims(self, token: str) -> dict[str, Any]:
@@ -87,9 +87,9 @@ class Oidc(IssuedTokens):
             claims = None if self._keys.trusted is keys else self._verified(token, header, self._keys.trusted)
         if claims is None:
             why = f", whose keys cannot be read: {self._keys.problem}" if self._keys.problem else ""
-            raise jwt.InvalidSignatureError(f"it is not signed by a key of {self._keys.issuer}{why}")
+            raise jwt.InvalidSignatureError(f"the token is not signed by a key of {self._keys.issuer}{why}")
         if not is_same_issuer(claims["iss"], self._keys.issuer):
-            raise jwt.InvalidIssuerError(f"its issuer is {claims['iss']!r:.100}, not {self._keys.issuer!r}")
+            raise jwt.InvalidIssuerError(f"the issuer is {claims['iss']!r:.100}, not {self._keys.issuer!r}")
         return claims
 
     def _verified(self, token: str, header: Mapping[str, Any], keys: list[Key]) -> dict[str, Any] | None:

@@ -145,14 +145,16 @@ def explain_status(status: int, *, has_token: bool) -> str:
     """Describe an HTTP error status of an imported server."""
     if status in (401, 403):
         return (
-            f"it refuses the token (HTTP {status})" if has_token else f"it refuses access (HTTP {status}): give token="
+            f"the server refuses the token (HTTP {status})"
+            if has_token
+            else f"the server refuses access (HTTP {status}): give token="
         )
-    return f"it answers with HTTP {status}" + (": check the path of the URL" if status in (404, 405) else "")
+    return f"the server answers with HTTP {status}" + (": check the path of the URL" if status in (404, 405) else "")
 
 
 def explain_network(failed: Exception) -> str:
     """Describe a network error of httpx or httpx2."""
-    return f"the connection to it failed: {str(failed) or type(failed).__name__}"
+    return f"the connection to the server failed: {str(failed) or type(failed).__name__}"
 
 
 def is_public(address: Address) -> bool:

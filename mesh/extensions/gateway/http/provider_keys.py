@@ -69,7 +69,7 @@ class ProviderKeys:
             async with asyncio.timeout(ANSWER_S):
                 self._keys = await self._fetch()
         except (aiohttp.ClientError, OSError, ValueError, RecursionError) as failed:
-            problem = str(failed) or f"it did not answer in {ANSWER_S:g} s"
+            problem = str(failed) or f"the provider did not answer in {ANSWER_S:g} s"
             if problem != self.problem:
                 log.warning("the keys of %s cannot be read: %r", self.issuer, problem)
             self.problem = problem
@@ -86,7 +86,7 @@ class ProviderKeys:
             if is_same_issuer(described.get("issuer"), self.issuer):
                 self.issuer = described["issuer"]
             if not is_protected(where := str(described.get("jwks_uri"))):
-                raise ValueError(f"its jwks_uri is {where:.200}, and not an https URL")
+                raise ValueError(f"the provider's jwks_uri must be an https URL, got {where:.200}")
             keys = (await _get(http, where)).get("keys")
         if not isinstance(keys, list):
             raise ValueError(f"{where:.200} has no list of keys")

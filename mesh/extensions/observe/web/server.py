@@ -104,7 +104,7 @@ class _Routes:
         except web.HTTPRequestEntityTooLarge:
             raise Refused(413, f"a request must be at most {REQUEST_BYTES_MAX} bytes") from None
         except ValueError as wrong:
-            raise Refused(400, f"this is not valid JSON: {wrong}") from None
+            raise Refused(400, f"the request body is not valid JSON: {wrong}") from None
         if not isinstance(fields, dict):
             raise Refused(400, "send the fields of the request as a JSON object")
         return _json(await self._api.answer(request.match_info["name"], fields, caller))

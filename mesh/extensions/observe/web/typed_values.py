@@ -19,7 +19,7 @@ def loads(text: str | bytes) -> Any:
     try:
         return json.loads(text, object_hook=_from_page)
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the value is nested too deeply") from None
 
 
 def _from_page(fields: dict[str, Any]) -> Any:

@@ -120,7 +120,7 @@ def test_what_cannot_be_handed_over_stays_and_is_counted(world: World, obstacle:
     began = world.now
     (warning,) = hand_over(world, leaving, 8.0)
     assert world.now - began < (6.0 if obstacle in ("no room", "failing disk") else 8.1)
-    assert "1 of its blobs (2000013 bytes): they stay on its disk" in warning
+    assert "1 of this node's blobs (2000013 bytes): they stay on its disk" in warning
     assert len(world.run(leaving.node.blobs.get(ref))) == 2_000_000
 
 

@@ -189,7 +189,7 @@ async def test_dead_letters_that_return_stop_the_route_and_can_be_tried_again(se
         route = node.bridge(source, "task:order", rejected=source.replace("127.0.0.1", "127.1"))  # another name for it
         await until(lambda: not route.is_running or route.counts.rejected > 101)
         assert route.counts.rejected in (100, 101)  # the last letter may be under way when the route stops
-        assert "dead letters return" in route.problem
+        assert "dead letters loop back" in route.problem
 
         route = node.bridge(source, "task:order", rejected=dead)
         await until(lambda: route.counts.rejected)

@@ -335,7 +335,7 @@ QUEUE = MemoryBroker()
         ((QUEUE, "task:a?batch=5"), "no option 'batch'"),
         ((QUEUE, "call:a?batch=0"), "from 1 to"),
         ((QUEUE, "topic:a.#"), "'\\*\\*'"),
-        ((QUEUE, "task:a", QUEUE), "name another place"),
+        ((QUEUE, "task:a", QUEUE), "name another queue"),
         ((QUEUE, "task:a", "topic:b"), "dead letters must go to a broker"),
     ],
 )

@@ -136,7 +136,7 @@ async def test_an_answer_that_only_the_stored_task_has(events: list[Any]) -> Non
         ([status("WORKING", "no quota"), status("FAILED")], "FAILED.*no quota"),
         ([chunk("no "), chunk("quota"), status("FAILED")], "FAILED\n.*no quota"),
         ([task("FAILED", "sorry", has=[ROWS])], 'sorry\n.*{"rows": 2}'),
-        ([], "said nothing"),
+        ([], "sent no response"),
     ],
 )
 async def test_what_is_no_answer_raises_with_its_cause(events: list[Any], error: str) -> None:

@@ -90,7 +90,7 @@ async def test_an_import_that_fails_says_why(node: Node, server: WebServer) -> N
             (f"{server.url}/mcp?key=hidden", "old", r"refuses the token \(HTTP 401\)"),
             (f"{server.url}/mcp", "hidden\nline", "line break"),
             (f"{server.url}/other", "", "HTTP 404: check the path"),
-            (f"http://{address_of(unused)}", "", "connection to it failed"),
+            (f"http://{address_of(unused)}", "", "connection to the server failed"),
         ):
             for importing in (node.import_mcp, node.import_a2a):
                 with pytest.raises(NoEndpoint, match=cause) as raised:

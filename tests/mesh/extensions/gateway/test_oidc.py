@@ -99,7 +99,7 @@ async def test_only_valid_tokens_count_and_the_log_says_why(provider: Provider, 
         ({"ahead_s": -900}, "expired"),
         ({"ahead_s": 900}, "not yet valid"),
         ({"aud": "another"}, "audience 'mesh'"),
-        ({"iss": f"{provider.url}/another"}, "its issuer is"),
+        ({"iss": f"{provider.url}/another"}, "the issuer is"),
     ]
     wrong += [({"sub": each}, "names no caller") for each in ("", " ")]
     for options, cause in wrong:
@@ -159,7 +159,7 @@ async def test_keys_outlast_a_short_outage_but_not_a_long_one(provider: Provider
         (bytes(ANSWER_BYTES_MAX + 1), f"more than {ANSWER_BYTES_MAX} bytes"),
         (b"<html>", "not a JSON object"),
         (b"[]", "not a JSON object"),
-        (b"{}", "not an https URL"),
+        (b"{}", "must be an https URL"),
     ],
     ids=["endless", "page", "list", "empty"],
 )
