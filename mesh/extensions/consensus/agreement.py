@@ -1,4 +1,4 @@
-"""Lets a mesh change its store without a command, once all its members were restarted with another one."""
+"""Switches a mesh between Raft voters and etcd without a command, once all members restarted with the new store."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def moving(present: str, target: str) -> Danger:
 
 
 class Agreement:
-    """Asks the members for the store that they were given, or have used since their start. None: there is none."""
+    """Asks each member which consensus store it is configured with or has used. A member without one returns None."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -59,7 +59,7 @@ class Agreement:
         deadline = context.clock() + timeout
         while context.rights.allows(context.id, VOTE):
             if not self.opponents(store) or context.clock() >= self._asked_at + ASK_AGAIN_S:
-                # An opponent stays one while it restarts. Else a node with a wrong URL would take over meanwhile.
+                # A member that disagrees counts while it restarts, or a node with a wrong URL could take over.
                 returning = filter(context.may_return, self.opponents(store))
                 present = filter(context.is_present, context.peers)
                 members = [*present, *context.members.voters(), *returning]
@@ -75,10 +75,10 @@ class Agreement:
         return False
 
     def opponents(self, store: str) -> list[NodeId]:
-        """According to the last answers."""
+        """Return the members whose last response keeps the mesh from moving to this store."""
         return [member for member, answer in self._answers.items() if answer not in (None, store)]
 
     def describe(self, store: str) -> str:
-        """The beginning of a remedy, or nothing."""
+        """Return a sentence for an error that names those members, or "" if there are none."""
         names = ", ".join(map(self._context.members.name_of, self.opponents(store)))
         return names and f"These members use another store, or do not answer: {names}. "

@@ -1,7 +1,8 @@
-"""Where a mesh keeps its locks and keys: a record in a shared space, which a mesh that never used etcd lacks.
+"""Records in a shared space whether a mesh keeps its locks and keys on its own Raft voters or in etcd.
 
-A *store* is ``VOTERS``, or the id that one etcd cluster holds below one prefix. A choice replaces all those that its
-author knew. So a deliberate move leaves one store, and meshes that chose apart have several when they meet.
+A store is named by ``VOTERS``, or by the id that an etcd cluster holds below one prefix. A mesh that never used etcd
+has no such record. A choice replaces all those that its author knew. So a deliberate move leaves one store, and
+partitions that chose independently have several when they merge.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ LOCATIONS_MAX = 4  # per store; the oldest is forgotten
 
 
 class Choice(Struct, frozen=True):
-    """``replaces`` has the keys of choices, and the ids of groups of voters."""
+    """One choice of a store. ``replaces`` has the keys of earlier choices, and the ids of Raft groups."""
 
     store: str
     replaces: tuple[str, ...]
@@ -35,7 +36,7 @@ class Location(Struct, frozen=True):
 
 
 class Choices:
-    """Reads the space at each use, and creates it only to write."""
+    """The recorded choices of a store. Their space is read at each use, and created only by a write."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -50,7 +51,7 @@ class Choices:
         return found
 
     def stores(self, groups: Collection[str]) -> set[str]:
-        """Those that count, given the ``groups`` of voters. It is empty if no choice was made."""
+        """Return the stores that no choice has replaced, given the Raft ``groups``. Empty if no choice was made."""
         choices = self._read("choices", Choice)
         replaced = {key for choice in choices.values() for key in choice.replaces}
         stores = {choice.store for key, choice in choices.items() if key not in replaced}
@@ -59,11 +60,11 @@ class Choices:
         return stores
 
     def locations(self, store: str) -> list[Location]:
-        """The newest first."""
+        """Return the recorded addresses of a store, the newest first."""
         return self._read("locations", list[Location]).get(store, [])
 
     def describe(self, store: str) -> str:
-        """For an error."""
+        """Describe a store for an error message."""
         if store == VOTERS:
             return "its voters"
         return next((f"{it.url} (as {it.member} does)" for it in self.locations(store)), "an etcd cluster")
@@ -75,7 +76,7 @@ class Choices:
         self._context.space(CHOICES).map("choices")[key] = msgpack.encode(choice)
 
     def add_location(self, store: str, url: str) -> None:
-        """Raises what a write raises."""
+        """Record an address of a store. Raises the errors of a write to a space."""
         known = self.locations(store)
         if all(location.url != url for location in known):
             newest = [Location(url, self._context.node.name), *known][:LOCATIONS_MAX]

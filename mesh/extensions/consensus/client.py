@@ -1,4 +1,4 @@
-"""A client's ``Backend``: that of its member. Leases belong to the client, so they outlast any one member."""
+"""A client's ``Backend``, which forwards calls to a member. Leases belong to the client, and survive a failover."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ log = escaping_logger("gossamer.client")
 
 
 def service_of(connection: Connection, name: str) -> Service:
-    """What the locks and keys of a client with that name share."""
+    """Return the ``Service`` that the locks and keys of one client share."""
     env = connection.env
     return Service(
         backend=RemoteBackend(connection),

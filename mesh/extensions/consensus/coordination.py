@@ -16,13 +16,13 @@ from mesh.transport.system import uptime_s
 
 
 class CoordinationExtension(Extension):
-    """Has the backend, and releases the node's leases when it stops."""
+    """Owns the node's consensus backend, and releases its leases when the node stops."""
 
     _service: Service | None = None
 
     @property
     def service(self) -> Service:
-        """That of the current run. Raises ``Closed``."""
+        """The ``Service`` of the running node. Raises ``Closed``."""
         context = self.context
         if self._service is None:
             self._service = Service(

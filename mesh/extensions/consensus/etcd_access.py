@@ -1,4 +1,4 @@
-"""Gives a member the etcd of its mesh: it compares the member's own URL with the record, or inherits that.
+"""Connects a member to its mesh's etcd. It checks its own URL against the recorded cluster, or inherits that.
 
 Addresses do not identify a cluster, and nor does etcd's cluster id: it changes in a restore, and is the same for all
 clusters with default settings. So the first member puts a random id below the prefix.
@@ -41,7 +41,7 @@ async def read_id(backend: EtcdBackend, timeout: float) -> str | None:
 
 
 class OwnEtcd:
-    """The cluster that this member was given. No other address gets its password or its certificate.
+    """The etcd cluster that this member is configured with. No other address gets its password or certificate.
 
     ``groups`` returns the groups of voters that the mesh has, each with its members. ``on_emptied`` is called
     if the cluster has lost its id.
@@ -67,7 +67,7 @@ class OwnEtcd:
         return self._choices.stores(self._groups())
 
     async def backend_for(self, stores: Collection[str], timeout: float) -> EtcdBackend:
-        """``stores`` has that of the mesh, if it has chosen one. Raises ``ConsensusRefused`` and ``NoQuorum``."""
+        """Return the backend if it fits the mesh's ``stores``. Raises ``ConsensusRefused`` and ``NoQuorum``."""
         if self._id is None:
             self._id = await self._identify(timeout)
         if not stores and await self._are_voters_unused(timeout / 4):
@@ -126,7 +126,7 @@ class OwnEtcd:
                 self._record(self._id)
 
     async def _identify(self, timeout: float) -> str | None:
-        """Its id, which is created if need be. None: etcd is full, or this user may only read."""
+        """Return the store id in etcd, and create it if needed. None: etcd is full, or this user may only read."""
         if (found := await read_id(self.backend, timeout)) is not None:
             return found
         # A cluster that was emptied or set up anew at its old address continues as the same store.
@@ -170,15 +170,15 @@ class OwnEtcd:
         return 2 * with_etcd > len(voters)
 
     def on_outage(self) -> None:
-        """Its backend tries all endpoints by itself."""
+        """Do nothing, since the backend tries all endpoints by itself."""
 
     async def close(self) -> None:
         await self.backend.close()
 
 
 class InheritedEtcd:
-    """The cluster of a member that was given none. Any writer can record an address, so this sends no credentials,
-    reads no file, and writes only where it has found the id of the store."""
+    """The mesh's etcd cluster, on a member that has no URL of its own. Any writer can record an address, so this sends
+    no credentials, reads no file, and writes only where it has found the id of the store."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -187,7 +187,7 @@ class InheritedEtcd:
         self._found: dict[str, EtcdBackend] = {}  # at most one, by store
 
     async def backend_for(self, stores: Collection[str], timeout: float) -> EtcdBackend:
-        """``stores`` has that of the mesh. Raises ``ConsensusRefused`` and ``NoQuorum``."""
+        """Return a backend for the mesh's store in ``stores``. Raises ``ConsensusRefused`` and ``NoQuorum``."""
         (store,) = stores
         if store not in self._found:
             try:

@@ -32,7 +32,7 @@ GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
 
 
 class ConsensusExtension(Extension):
-    """``new_machine`` creates what the voters replicate. ``url`` names an etcd cluster to use instead of them."""
+    """A node's part in consensus. ``new_machine`` creates the Raft state machine. ``url`` selects etcd instead."""
 
     def __init__(self) -> None:
         self._group: Group | None = None

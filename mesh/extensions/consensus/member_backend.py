@@ -1,4 +1,4 @@
-"""The ``Backend`` of a member: each call goes to the store that its mesh uses now, or is refused."""
+"""A member's ``Backend``: routes each call to the Raft voters or to etcd, whichever the mesh uses now."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ log = escaping_logger("gossamer.consensus")
 
 
 class MemberBackend(Backend):
-    """A mesh with voters imports nothing of etcd, and the reverse."""
+    """Chooses the store for each call. Only the code of the store in use is imported."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -71,7 +71,7 @@ class MemberBackend(Backend):
         return self._consensus.uses_voters
 
     def _etcd_access(self) -> OwnEtcd | InheritedEtcd:
-        """Every way to etcd leads through here, since etcd knows nothing of copies and revocations."""
+        """Return the access to etcd, after the checks that etcd cannot make: for backup copies and revocations."""
         context = self._context
         if context.disk.is_copy:
             raise ConsensusRefused("this node is a copy from a backup, and does not use etcd. Ask a member of the mesh")
@@ -108,7 +108,7 @@ class MemberBackend(Backend):
         self._was_reset = True
 
     def _check_revision(self, etcd: EtcdBackend, revision: int, earlier: int) -> None:
-        """``earlier`` was seen before the call began. Calls that overlap may end in any order."""
+        """Detect a revision below ``earlier``, which was seen before the call: concurrent calls end in any order."""
         if revision < earlier:
             self._on_reset()
         self._revisions = {etcd: max(revision, self._revisions.get(etcd, 0))}
@@ -189,7 +189,7 @@ class MemberBackend(Backend):
             pause_s = min(2 * pause_s, RECORD_AGAIN_S_MAX)
 
     def danger_of_move(self, target: str) -> Danger:
-        """``target`` is "etcd" or "voters". Raises ``ConsensusRefused``."""
+        """Describe the risks of a move to ``target``, "etcd" or "voters". Raises ``ConsensusRefused``."""
         from mesh.extensions.consensus.etcd.url import EtcdUrl
 
         if target != VOTERS:
@@ -267,7 +267,7 @@ class MemberBackend(Backend):
         raise ConsensusRefused("the mesh has moved its locks and keys, so their versions differ. Begin the call again")
 
     async def _watch_voters(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes, None]:
-        """Ends after a move. Voters also answer if nothing has changed."""
+        """Watch on the voters until the mesh changes its store. They also respond if no key has changed."""
         async with aclosing(self._voters.watch(keys, after, timeout=timeout)) as watched:
             async for changes in watched:
                 if not self._consensus.uses_voters:
@@ -275,7 +275,7 @@ class MemberBackend(Backend):
                 yield changes
 
     async def _watch_etcd(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes, None]:
-        """Ends after a move. A watch of etcd is silent for minutes, so a move or a revocation has to interrupt it."""
+        """Watch on etcd. That can be silent for minutes, so a change of store or a revocation has to interrupt it."""
         first: set[str] = set()
         while not self._consensus.uses_voters:
             stores = self._consensus.stores()

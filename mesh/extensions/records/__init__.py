@@ -1,4 +1,4 @@
-"""Records: small replicated logs, one for each task.
+"""Records: the small replicated logs that store durable tasks, one log for each task.
 
 A write counts when a majority of the record's keepers has it. Begin with ``log``, which has the rules and why they are
 safe. ``keeper`` applies them on one node, and ``reader`` and ``writer`` use them from any node. ``records`` creates and
@@ -16,7 +16,6 @@ head         A summary of the task, which the last writer has put into the heade
 provisional  Written without the promise of a majority. All other lines are *regular*.
 sealed       Ended for good, and kept until it expires. All other records are *open*.
 unverified   Not yet compared with the other keepers. Such a copy does not vote: see ``keeper``.
-doubted      Possibly left over from a record that has continued without this copy: see ``log.is_doubted``.
 present      Alive or only suspected, in this node's view. A present member that can write is *able*.
 """
 

@@ -1,4 +1,4 @@
-"""Collects the records that wait for upkeep into batches with the same keepers."""
+"""Groups the records that need repair into batches with the same keepers, which ``bulk`` then processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import NamedTuple
 from mesh.core.extension import Context
 
 BATCH_MAX = 256  # records; a keeper needs about 10 ms for them
-RUNNING_MAX = 6 * BATCH_MAX  # three keepers have six orders
+RUNNING_MAX = 6 * BATCH_MAX  # three keepers can be ordered in six ways
 
 
 class Job(NamedTuple):

@@ -1,7 +1,7 @@
-"""Compares many records with the same keepers at once, and changes their keepers at once.
+"""Batched repair: compares the replicas of many task records at once, and changes their keepers at once.
 
 The steps are those of ``reconciler`` and ``writer``, for the usual case only: all copies have the same entries. A
-record then costs one fingerprint in each round. Any other record is returned to the caller, which treats it alone.
+record then costs one fingerprint in each round. Other records are returned to ``repair``, which takes them one by one.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Outcome(Enum):
 
     DONE = auto()
     LATER = auto()  # it needs another try
-    ALONE = auto()  # it is not the usual case
+    ALONE = auto()  # the record has to be repaired individually
 
 
 class Bulk:

@@ -1,4 +1,4 @@
-"""A keeper's side of ``bulk``: finds the copies that fingerprints name, and makes the usual request for each."""
+"""Serves the batched requests of ``bulk``: finds each local copy by its fingerprint, and applies the request."""
 
 from __future__ import annotations
 

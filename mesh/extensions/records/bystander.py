@@ -1,7 +1,7 @@
-"""The successors of a node that has never loaded its records: see ``RecordStore.set_successors``.
+"""Tracks which members outlived this node, if it has never loaded its records. See ``RecordStore.set_successors``.
 
-The members that stay may run their first tasks after it has stopped. If it returned alone with an agent, it would take
-their keys for unused. This module keeps the same list, so that a program without tasks need not load their code.
+Those members may run their first tasks after this node has stopped. If it restarted alone, it would consider their
+idempotency keys unused. This module keeps the store's list, so that a program without tasks need not import the store.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Sends the same request to several keepers, and collects their answers."""
+"""Quorum requests: sends one request to several keepers (replicas) of a task record, and collects the responses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOT_SENT = Answer(Code.REFUSED)
 
 
 class Client:
-    """Sends requests to present members only. If a request fails, its member has no answer, and nothing is raised."""
+    """Sends requests to members that are online. A failed request raises nothing: its response is simply missing."""
 
     def __init__(self, batcher: Batcher[KeeperRequest, Answer], members: Members) -> None:
         self._batcher = batcher
@@ -104,14 +104,14 @@ class Client:
                     members = self.members.place(id_of(key))
 
     def reserve_of(self, config: Config) -> bytes | None:
-        """Return a keeper without which the others should soon be a majority, if there is one."""
+        """Return a keeper whose request can be deferred because the others should soon form a majority, if any."""
         members = self.members
         keepers = config.keepers
         if len(keepers) != COPIES or config.joining or not members.are_able(keepers):
             return None
         # This node's copy costs no request, and the first keeper assigns the task by its copy.
         reserve = keepers[1] if keepers[2] == members.me else keepers[2]
-        # A write must not wait for a distant keeper, or a slow disk, while a fast one is spared.
+        # A write must not wait for a distant keeper, or a slow disk, while a fast one is left out.
         batcher = self._batcher
         limit_s = min(LINGER_S, 2 * batcher.round_trip_s(NodeId(reserve)) + JITTER_S)
         for keeper in map(NodeId, keepers):

@@ -1,4 +1,4 @@
-"""A wall clock that one wrong machine cannot move: the median of the clocks of a few members."""
+"""The wall clock for task deadlines: the median of a few members' clocks, so one wrong machine cannot move it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ UNSEEN_MS = 600_000  # guess: after a power cut, the other members may have star
 class SharedClock:
     """Gives the times that one node writes and another acts on: the ends of timers, ``ttl`` and schedules.
 
-    A wall clock is kept as its *offset* in milliseconds from this node's uptime, which does not jump.
+    A wall clock is kept as its offset in milliseconds from this node's uptime, which does not jump.
     """
 
     def __init__(self, context: Context, client: Client) -> None:
@@ -71,7 +71,7 @@ class SharedClock:
         return bool(self._offsets) or not any(map(self._context.members.votes, self._context.members.voters()))
 
     @property
-    def is_doubted(self) -> bool:
+    def may_be_wrong(self) -> bool:
         """Whether this machine's clock was wrong in an earlier run, and this run has yet to learn the right time."""
         return self._steps.was_wrong and self._agreed_offset is None
 

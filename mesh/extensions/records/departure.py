@@ -1,4 +1,4 @@
-"""Decides whether a keeper that stops waits until its open records have other keepers.
+"""Decides whether a keeper that shuts down waits until its open task records have moved to other members.
 
 If the other two keepers stay and no member can replace this one, they remove it by their own majority, and no copy
 moves. With few records it still takes part, so that they survive a further failure from the moment of its exit. With
@@ -17,7 +17,7 @@ AWAITED_MAX = 200  # open records; their change takes about a tenth of a second
 
 
 class Departure:
-    """The stop of this node, as a keeper."""
+    """This node's shutdown, as far as it concerns the records that it keeps."""
 
     def __init__(self, client: Client, store: RecordStore) -> None:
         self._client = client

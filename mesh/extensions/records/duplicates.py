@@ -1,4 +1,4 @@
-"""Finds out whether a member that was out of reach holds another record under an id that was created meanwhile."""
+"""Detects a task that was created on both sides of a partition, by asking unreachable members when they return."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The members among which an id is decided, and when enough of them have answered a search for it.
+"""The quorum rules that make a task id unique. The members that vote on ids are called electors.
 
-A record may be on any members. It wins its id in two steps: first it has more copies than a search may miss, and then a
-search finds no other record. Of two records that both do this, the later search finds the other one.
+A record may be stored on any members. It wins its id in two steps: first it gets more copies than a search may miss,
+and then a search finds no other record. If two records both do this, the later search finds the other one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Errors of records."""
+"""The errors that are raised when a task record or the Raft group lacks a quorum."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The events of the records of tasks."""
+"""The events that ``node.events()`` reports about the storage of tasks."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A fingerprint names one copy of a record and its log in a few bytes, so that a request can be about many records.
+"""Fingerprints: a few bytes that identify one copy of a record, so that ``bulk`` can compare many in a request.
 
-It has a checksum of the key, one of the content, and a digest of the whole. Only the digest decides whether two copies
-are equal. If checksums collide, a record is merely treated alone.
+A fingerprint has a checksum of the key, one of the content, and a digest of the whole. Only the digest decides whether
+two copies are equal. If checksums collide, a record is merely repaired individually.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""The index of the sealed records on this node's disk. Memory has only their totals, however many they are.
+"""The on-disk index of sealed (finished) task records, for listing and expiry. Memory holds only their totals.
 
 t/AGE/KEY         an ``IndexEntry``. AGE falls with the time at which the task ended, so the newest record is first
 u/UNTIL/AGE/KEY   nothing; the record that may be forgotten next is first
 
-The first of these is the *name* of a record in the index. AGE and UNTIL have 12 hexadecimal digits.
+The first of these is the name of a record in the index. AGE and UNTIL have 12 hexadecimal digits.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""One node's copies of records: answers requests about them, by the rules in ``log``.
+"""The replica side of task records: serves reads and writes of this node's copies, by the rules in ``log``.
 
-A copy is *unverified* until this node has compared it with the other keepers (``reconciler``), and does not vote.
+A copy is unverified until this node has compared it with the other keepers (``reconciler``), and does not vote.
 All open copies are unverified after a start, since the disk may be a restored backup that has forgotten its votes. So
 is a copy that was fetched anew, or that got other keepers by a fetch.
 """
@@ -130,7 +130,7 @@ class Keeper:
         self.survivor = Survivor(context, client, self.store)
         self._bulk = BulkAnswers(self.store, self.departure)
         self.unverified: set[str] = set()
-        self.doubted: set[str] = set()  # see ``log.is_doubted``
+        self.maybe_obsolete: set[str] = set()  # see ``log.may_be_obsolete``
         self.damaged: dict[str, int] = {}  # by key, the number of a line that cannot be read
         # The records whose first ballot this node may still grant. A grant is not written to disk, so this set is not
         # either: after a restart the ballot could be granted twice.
@@ -175,14 +175,14 @@ class Keeper:
         row = self.store.open.get(key)
         if row is None or row.header.is_restored:
             return False
-        return bool(row.header.head) and key not in self.doubted and key not in self.damaged
+        return bool(row.header.head) and key not in self.maybe_obsolete and key not in self.damaged
 
     def may_continue(self, key: str) -> bool:
         """Whether a task may continue from this copy, with a majority or after the wait of a minority."""
         # The task may have ended while this node was down. The wait has a limit, since a minority cannot verify a copy.
         # It does not ask ``Joining``, since the copies of a private namespace may be opened long after the start.
         awaits_verification = key in self.unverified and self._context.clock() - self._context.began < JOIN_S
-        return not awaits_verification and key not in self.doubted
+        return not awaits_verification and key not in self.maybe_obsolete
 
     async def ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
         """Answer ``requests``. Raises ``StorageFault`` if writing failed: it is then unknown what was stored."""
@@ -534,7 +534,7 @@ class Keeper:
             row = self.store.open.get(key)
             if row is None:
                 self.unverified.discard(key)
-                self.doubted.discard(key)
+                self.maybe_obsolete.discard(key)
             if row is None or row.header.promised:
                 self.grantable.discard(key)
             if key in self._watches:

@@ -1,4 +1,4 @@
-"""What a keeper reads of a record's head in order to index and list it, and the filters of a list."""
+"""The fields of a task's summary (its head) by which a keeper indexes it, and the filters of a task list."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists records. Each member filters its own copies, and sends only the newest ones that match."""
+"""Lists task records by scatter-gather. Each member filters its own copies, and sends the newest that match."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from mesh.transport.identity import NodeId
 LIST_BYTES = 64 << 10  # size of headers in one message
 HEADER_BYTES = 256  # an estimate, without the head
 LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
-HEARTBEAT_S = 1.0  # so one that is still searching sends an empty page
+HEARTBEAT_S = 1.0  # a member that is still searching sends an empty page this often
 RELAYED_S = 2.0  # a relayed request without any page is sent again then, since a loss on its way is not reported
 AT_ONCE = 200  # copies that are compared with other keepers
 
@@ -215,8 +215,10 @@ class Listing:
     async def _search(self, query: Query) -> AsyncGenerator[_Matches, None]:
         """Yield the records on this node that pass the filters of ``query``."""
         # The open keys are noted before any sealed record is read, so one that is sealed meanwhile is not missed. A
-        # doubted copy would show a task as open that may have ended long ago.
-        keys = [key for key in self._store.open if key.startswith(query.prefix) and key not in self._keeper.doubted]
+        # possibly obsolete copy would show a task as open that may have ended long ago.
+        keys = [
+            key for key in self._store.open if key.startswith(query.prefix) and key not in self._keeper.maybe_obsolete
+        ]
         if query.prefix and query.with_sealed:
             # The scan reads only the disk, and would miss a record that was just sealed.
             with suppress(StorageFault):

@@ -2,13 +2,13 @@
 
 Source: Raft (Ongaro and Ousterhout 2014, sections 5 and 6), with three differences.
 
-1. Any node may write, not only a keeper. It first gets a promise for its *ballot* from a majority, as in Paxos, and
+1. Any node may write, not only a keeper. It first gets a promise for its ballot from a majority, as in Paxos, and
    then continues the best of their logs. That log holds every committed line, because the majority that committed it
    and the majority that promised have a keeper in common. A line is committed when a majority has accepted it, or a
    later line, from the writer that holds their promise.
 2. The first ballot needs no promise, since no line can have been written under a lower one. It must be used by one
    writer only, so the first keeper grants it, once.
-3. Without a majority a writer may add *provisional* lines. They only ever extend a log, and they do not raise its
+3. Without a majority a writer may add provisional lines. They only ever extend a log, and they do not raise its
    rank above a log with a later regular line. So they cannot displace a committed line. They become regular when a
    writer with a majority continues after them.
 
@@ -230,7 +230,7 @@ def is_committed(header: Header, copies: Mapping[bytes, Header]) -> bool:
     return not header.term.is_provisional and is_majority(header.config, same)
 
 
-def is_doubted(config: Config, answers: Answers) -> bool:
+def may_be_obsolete(config: Config, answers: Answers) -> bool:
     """Whether the record may have continued or ended without the open copies in ``answers``.
 
     Such a copy is neither spread nor continued, since its task could repeat steps that have run.

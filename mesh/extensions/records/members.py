@@ -1,4 +1,4 @@
-"""What the state of the members means for a record: which ones keep it, act for it, and are waited for.
+"""Replica placement for task records: which members keep a record, which one coordinates, and which are awaited.
 
 This is one node's view, and other nodes may have another. So it only proposes keepers: the log of a record names them.
 """
@@ -78,18 +78,18 @@ class Members:
         return self._context.peers.get(member)  # type: ignore[call-overload, no-any-return]
 
     def is_expected(self, member: bytes) -> bool:
-        """Whether this node has just started, and may be about to hear of it."""
+        """Whether this node has just started, and may be about to hear of the member."""
         return self.peer(member) is None and self._context.joining.awaits("known members")
 
     def is_present(self, member: bytes) -> bool:
-        """Whether it is alive or only suspected, and so worth asking."""
+        """Whether the member is alive or only suspected, and so worth asking."""
         return self._context.is_present(member)  # type: ignore[arg-type]
 
     def is_retired(self, member: bytes) -> bool:
         return self._context.members.is_retired(member)  # type: ignore[arg-type]
 
     def is_able(self, member: bytes) -> bool:
-        """Whether it can vote: it is present, its disk works, and it has the right to write."""
+        """Whether the member can vote: it is present, its disk works, and it has the right to write."""
         peer = self.peer(member)
         return (
             peer is not None and peer.is_present and peer.status != "full" and self._context.rights.may_write(peer.id)
@@ -100,31 +100,31 @@ class Members:
         return peer is not None and peer.is_present and peer.status == "stopping"
 
     def has_ended(self, member: bytes) -> bool:
-        """Whether its process is known to have ended. One that is only silent may still run."""
+        """Whether the member's process is known to have ended. One that is only silent may still run."""
         peer = self.peer(member)
         return peer is not None and peer.has_ended
 
     def has_disk(self, member: bytes) -> bool:
-        """Whether it is known to have one."""
+        """Whether the member is known to have a disk."""
         peer = self.peer(member)
         return peer is not None and peer.has_disk
 
     def is_keeper(self, member: bytes) -> bool:
-        """Whether it is known to have one on which the others rely: see ``Peer.is_keeper``."""
+        """Whether the member is known to have a disk on which the others rely: see ``Peer.is_keeper``."""
         peer = self.peer(member)
         return peer is not None and peer.is_keeper
 
     # -- texts for errors --------------------------------------------------------------------------------------------
 
     def name(self, member: bytes) -> str:
-        """Return its name, or its short id if the name is unknown."""
+        """Return the member's name, or its short id if the name is unknown."""
         return self._context.members.name_of(NodeId(member))
 
     def names(self, members: Iterable[bytes]) -> str:
         return ", ".join(map(self.name, members))
 
     def why_not_voting(self, member: bytes) -> str:
-        """Return its name, and why it does not vote."""
+        """Return the member's name, and why it does not vote."""
         peer = self.peer(member)
         if peer is not None and peer.is_present and peer.status:
             cause = "cannot write to its disk" if peer.status == "full" else "is stopping"

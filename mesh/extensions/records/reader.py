@@ -11,8 +11,8 @@ from mesh.extensions.records.log import (
     best_of,
     code_of,
     copies_in,
-    is_doubted,
     is_obsolete,
+    may_be_obsolete,
     progress,
     rank,
     same_log,
@@ -103,7 +103,7 @@ class RecordReader:
         if best is None or not best.is_sealed:
             if is_obsolete(best or self.header, answers):
                 raise UnknownRecord(self.header.id)
-            if best is None or is_doubted(best.config, answers):
+            if best is None or may_be_obsolete(best.config, answers):
                 raise self._why_unreadable(best, answers)
         self._answers = answers
         self.is_held = is_held(best, copies_in(answers))
@@ -113,7 +113,7 @@ class RecordReader:
             self._adopt_best(answers)
 
     def _why_unreadable(self, best: Header | None, answers: Answers) -> UnknownRecord | KeepersUnreachable:
-        """Return the error for a poll that has found no copy, or a doubted one."""
+        """Return the error for a poll that has found no copy, or a possibly obsolete one."""
         keepers = (best or self.header).config.members
         silent = [keeper for keeper in keepers if code_of(keeper, answers) is Code.REFUSED]
         damaged = [keeper for keeper in keepers if code_of(keeper, answers) is Code.DAMAGED]

@@ -1,4 +1,4 @@
-"""Compares this node's copy of a record with the others: fetches what it lacks, verifies it, or drops it."""
+"""Anti-entropy for one record: compares the local copy with the others, then updates, verifies or drops it."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from mesh.extensions.records.log import (
     best_of,
     code_of,
     copies_in,
-    is_doubted,
     is_majority,
     is_obsolete,
+    may_be_obsolete,
     progress,
     rank,
     same_log,
@@ -83,9 +83,9 @@ class Reconciler:
         if self._is_unwanted(best, answers, has_copy=row is not None, is_learner=is_learner):
             await self._drop(key, best)
             return True
-        if not best.is_sealed and is_doubted(best.config, answers):
+        if not best.is_sealed and may_be_obsolete(best.config, answers):
             if row is not None:
-                keeper.doubted.add(key)
+                keeper.maybe_obsolete.add(key)
             # A lost answer may be the deciding one. Nothing else would cause another round, and the copy would stay.
             present = filter(self._members.is_present, best.config.members)
             return all(_has_answered(member, answers) for member in present)
@@ -271,9 +271,9 @@ class Reconciler:
             is_waiting = any(map(self._members.is_present, silent))
         elif mine.is_restored and is_current and may_release(mine, copies):
             await keeper.ask([Resume(key)], self._context.id)
-        if key in keeper.doubted or key in keeper.unverified:
+        if key in keeper.maybe_obsolete or key in keeper.unverified:
             if is_majority(mine.config, copies):
-                keeper.doubted.discard(key)
+                keeper.maybe_obsolete.discard(key)
             # Only the answers of all keepers would prove that no vote was forgotten. After the wait a majority has to
             # do, or a plain restart would block the record for as long as another keeper is down.
             if is_current and not is_waiting and not lacks_keeper and is_majority(mine.config, [me, *heard]):

@@ -104,8 +104,8 @@ class RecordSearch:
     lacks_only_successors: bool = False  # the ``sole_holders`` stopped last, and nothing shows that the id is in use
 
 
-class Census(NamedTuple):
-    """What the members hold under the id of one record."""
+class RivalSearch(NamedTuple):
+    """The result of asking all members for other records with the same id."""
 
     copies: int  # of that record, on electors
     rivals: list[Header]  # the best copy of each other record
@@ -268,7 +268,7 @@ class Records:
             lacks_only_successors=lacks_only_successors,
         )
 
-    async def census(self, own: Header, electorate: Collection[bytes], *, needs_successors: bool) -> Census:
+    async def find_rivals(self, own: Header, electorate: Collection[bytes], *, needs_successors: bool) -> RivalSearch:
         """Ask all members for the records under the id of ``own``. Raises ``Closed``.
 
         If it ``needs_successors``, the members that stopped last must answer, also if they are no longer electors.
@@ -291,7 +291,7 @@ class Records:
         of_electors = {member: answer for member, answer in answers.items() if member in electorate}
         copies = sum(copy.key == own.key for copy in _complete_copies(of_electors))
         rivals = {copy.key: copy for copy in sorted(_complete_copies(answers), key=rank) if copy.key != own.key}
-        return Census(copies, list(rivals.values()), missing(answers))
+        return RivalSearch(copies, list(rivals.values()), missing(answers))
 
     def _damaged(self, id: str, answers: Answers) -> list[bytes]:
         """Return the expected keepers of ``id`` that cannot read their copies, if they are a majority."""

@@ -1,4 +1,4 @@
-"""Remembers which records this node has removed, so that a returning keeper cannot revive their tasks.
+"""Compact tombstones for the records that this node has removed, so that a returning keeper cannot revive them.
 
 A tombstone for each would grow without a bound. So a table has the latest creation stamp among the removed records of
 each hash bucket, in 8 KiB. The price is a false positive for an older record of the same bucket that this node never
@@ -31,7 +31,7 @@ _stamps = struct.Struct(f">{BUCKETS}Q")
 
 
 class Removals:
-    """The two tables, by their names on disk. It is true once a record was removed."""
+    """The two tombstone tables, by their names on disk. The object is truthy once a record was removed."""
 
     def __init__(self) -> None:
         self._tables = {BY_KEY: [0] * BUCKETS, BY_ID: [0] * BUCKETS}

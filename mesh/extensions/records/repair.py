@@ -1,4 +1,4 @@
-"""Keeps each record on its keepers, and chooses other keepers when members come, go or stop.
+"""Background repair of task records: keeps their copies in sync, and replaces keepers as members join and leave.
 
 An open record is compared with its other copies a moment after it changed, and when one of its keepers returns. One
 that does not change costs nothing. Its coordinator changes its keepers, with a majority. A node with many records
@@ -40,7 +40,7 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep, next_of
 
 TICK_S = 2.0
-FROZEN_S = 2 * TICK_S  # a longer time between two ticks means that the process stood still
+FROZEN_S = 2 * TICK_S  # a longer time between two ticks means that the process was suspended
 WAKE_TICKS = 5  # all readers are woken once in this many ticks, in case a notification was lost
 SETTLE_S = 0.02  # changes of members often come together
 SCAN_PAUSE_S = 0.1  # between scans of the open records while a member hands over
@@ -92,7 +92,7 @@ class Repair:
 
         now = context.clock()
         self._ticked_at = context.heartbeat_clock()
-        self._resumed_at = now  # after the process stood still
+        self._resumed_at = now  # when the process last resumed from a suspension
         self._members_changed_at = now
         self._incarnations: dict[NodeId, int] = {}  # of the members that were present then
         self._members_changed = asyncio.Event()
@@ -107,7 +107,7 @@ class Repair:
 
     @property
     def was_frozen(self) -> bool:
-        """Whether this process has just stood still, so that the messages it reads now may be hours old."""
+        """Whether this process was suspended until just now, so that the messages it reads may be hours old."""
         now = self._context.clock()
         is_tick_overdue = self._context.heartbeat_clock() - self._ticked_at > FROZEN_S
         has_just_resumed = self._resumed_at > self._context.began and now - self._resumed_at < TICK_S
@@ -353,7 +353,7 @@ class Repair:
     # -- many records ------------------------------------------------------------------------------------------------
 
     def _add_to_batch(self, key: str, *, compares: bool) -> bool:
-        """Return False if the record has to be treated alone."""
+        """Queue a record for batched repair. Return False if it has to be repaired individually."""
         if not self._keeper.has_many or not self._keeper.is_sound(key) or key in self._running or key in self._queue:
             return False
         self._batches.add(key, Job(self._store.open[key].header.config.members, compares))
@@ -454,9 +454,9 @@ class Repair:
         return is_done
 
     def _may_move(self, header: Header) -> bool:
-        # A claim would fence a creator that is still sending pages. New keepers would give a doubted copy a majority.
-        # And they would pass for witnesses that a restored copy lacks nothing.
-        return bool(header.head) and header.key not in self._keeper.doubted and not header.is_restored
+        # A claim would fence a creator that is still sending pages. New keepers would give a possibly obsolete copy a
+        # majority. And they would count as evidence that a restored copy lacks nothing.
+        return bool(header.head) and header.key not in self._keeper.maybe_obsolete and not header.is_restored
 
     async def _change_keepers(self, header: Header) -> None:
         writer = self._writer(header)
@@ -544,7 +544,7 @@ class Repair:
             row = self._append_config_here(row, regular_term(ballot), (self._members.me,))
             keeper.commit(row, row.header.seq)
             keeper.unverified.discard(key)
-            keeper.doubted.discard(key)
+            keeper.maybe_obsolete.discard(key)
         self._context.emit(MajorityOverridden(row.header.id, tuple(map(NodeId, lost))))
         # This adds further keepers.
         self.compare(key)

@@ -1,7 +1,7 @@
-"""The rules for an open copy that has come from a backup, and so may lack a ``once`` that has run since.
+"""The rules for an unfinished task record from a backup, which may lack a ``once`` step that has run since.
 
 Such a copy has ``Header.is_restored``. It votes only after all other keepers have answered, since a single one may have
-a line that was committed together with the lost disk. Its task is *held*, and its keepers do not change, until one of
+a line that was committed together with the lost disk. Its task is held, and its keepers do not change, until one of
 them has also shown a copy that is not restored, or until a person sends ``Resume``. The hold is a flag on the
 copy, because an entry in the journal would need a vote, which that copy must not cast.
 """

@@ -1,4 +1,4 @@
-"""Forgets sealed records: each after its time, and the oldest ones early while they take too much disk."""
+"""Deletes sealed (finished) task records when they expire, and evicts the oldest early at the disk limit."""
 
 from __future__ import annotations
 

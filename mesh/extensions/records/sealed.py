@@ -1,4 +1,4 @@
-"""Copies sealed records to new keepers, and to those that return without them, the newest first.
+"""Re-replicates sealed (finished) task records to new keepers and to those that lack them, the newest first.
 
 A sealed record cannot change, so any copy is as good as a majority, and any holder may name new keepers. There are
 three kinds of passes through the index:
@@ -204,10 +204,10 @@ class SealedRecords:
     async def spread(self) -> bool:
         """Give the next page of records all their copies on the members that stay. Return whether that worked.
 
-        A search for a key assumes these copies. The others would sweep within seconds, but this stop may cut them
-        apart, as that of a hub does.
+        A search for a key assumes these copies. The others would sweep within seconds, but this stop may partition
+        them, as that of a hub does.
         """
-        thin = self._thin_keepers()
+        thin = self._under_replicated()
         with suppress(StorageFault):
             page = self._index.page(self._spread_position)
             names = [name for name, entry in page.entries if entry.keepers in thin]
@@ -221,15 +221,15 @@ class SealedRecords:
     @property
     def should_spread(self) -> bool:
         """Whether all records are safe, and ``spread`` has more to do."""
-        return not self.left and self._spread_position != END and bool(self._thin_keepers())
+        return not self.left and self._spread_position != END and bool(self._under_replicated())
 
     def count_unspread(self) -> int:
         """Return how many records lack a copy, because ``spread`` has failed or has not come to them."""
         if self._spread_position == END and not self._has_spread_failed:
             return 0
-        return sum(self._index.by_keepers[keepers] for keepers in self._thin_keepers())
+        return sum(self._index.by_keepers[keepers] for keepers in self._under_replicated())
 
-    def _thin_keepers(self) -> set[tuple[bytes, ...]]:
+    def _under_replicated(self) -> set[tuple[bytes, ...]]:
         """Return the sets of keepers to which a successor can be added."""
         if not self._members.successors:
             return set()

@@ -234,7 +234,6 @@ class RecordStore:
             del self._recent[oldest]
 
     def remove(self, row: Row) -> None:
-        """Forget a copy."""
         self._remove(row)
         if row.header.is_sealed:
             self._remove_from_index(row.header)

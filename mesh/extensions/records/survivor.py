@@ -1,4 +1,4 @@
-"""Lets the survivor of exactly two members with a disk decide about ids alone, once the other's process has ended.
+"""Failover in a mesh with exactly two disks: when one process ends, the other decides alone if task ids are unused.
 
 The survivor must hold every record that has won its id. So it asks the other member until that one has no record which
 the two do not keep together. From then on a record wins only with a copy on both (``copies_needed``), unless one of

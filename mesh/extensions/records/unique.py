@@ -1,4 +1,4 @@
-"""Creates the record of an id that may be in use, without first asking its keepers whether it is.
+"""The fast path for a task with an idempotency key: checks that its id is unused while creating its record.
 
 Two keepers check the id while they store the record. All other members are searched before, which on three nodes is
 only this one. The two are asked in turn, so the record has no majority until every member has found the id unused. The

@@ -32,7 +32,6 @@ class Watches:
         return woken
 
     def remove(self, key: str, woken: asyncio.Future[Row | None]) -> None:
-        """Undo ``add``."""
         waiting = self._local.get(key)
         if waiting is not None:
             waiting.pop(woken, None)
@@ -70,6 +69,5 @@ class Watches:
                 woken.set_result(row)
 
     def wake_all(self) -> None:
-        """Wake all readers on this node."""
         for key in self._local:
             self.wake(key)

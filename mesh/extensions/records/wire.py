@@ -167,8 +167,8 @@ class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
     head: Head
     is_unique: bool = False  # refuse it if another record has the same id
     is_repeat: bool = False  # a majority may have stored it before, so refuse it if it may have been removed since
-    is_search: bool = False  # you were sent no ``Find``, so refuse it unless one would show that the id is unused
-    is_seconded: bool = False  # another of its three keepers has stored it, so with you it has won its id
+    is_search: bool = False  # no ``Find`` came first, so refuse it unless one would show that the id is unused
+    is_seconded: bool = False  # another of its three keepers has stored it, so this copy wins the id
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
@@ -275,7 +275,7 @@ class Survey(Struct, array_like=True, frozen=True, tag=15, gc=False):
 
 
 class Tail(Struct, array_like=True, frozen=True, gc=False):
-    """A copy, by what it has beyond another one. Many records share this."""
+    """The difference between a copy and the fingerprinted one. Many records share the same ``Tail``."""
 
     lines: tuple[Line, ...]
     promised: Number  # 0 unless it is above the ballot of the last line

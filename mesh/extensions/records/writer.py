@@ -18,8 +18,8 @@ from mesh.extensions.records.log import (
     code_of,
     copies_in,
     extended,
-    is_doubted,
     is_majority,
+    may_be_obsolete,
     members_with,
     next_ballot,
     pages,
@@ -97,11 +97,11 @@ class RecordWriter(RecordReader):
     def fork(self) -> None:
         """Continue the best copy of the last ``poll`` provisionally.
 
-        Raises ``NotWritten`` while the other keepers are still waited for, and for a doubted copy.
+        Raises ``NotWritten`` while the other keepers are still waited for, and for a possibly obsolete copy.
         """
         self.own_term = None
         config = self.header.config
-        if self._members.minority_wait_s(config) > 0 or is_doubted(config, self._answers):
+        if self._members.minority_wait_s(config) > 0 or may_be_obsolete(config, self._answers):
             raise NotWritten
         self.own_term = provisional_term(self.header, self._next_ballot())
 
@@ -111,11 +111,11 @@ class RecordWriter(RecordReader):
         head: bytes = b"",
         *,
         with_grace: bool = False,
-        is_thrifty: bool = False,
+        quorum_first: bool = False,
     ) -> int:
         """Add lines, and return how many keepers have them: a majority, or for a provisional writer at least one.
 
-        ``with_grace`` gives the other keepers ``client.GRACE_S`` to answer too. If it ``is_thrifty``, only a majority
+        ``with_grace`` gives the other keepers ``client.GRACE_S`` to answer too. With ``quorum_first``, only a majority
         gets the lines at once, and the third keeper with its next request. Raises ``NotWritten``.
         """
         term = self.own_term
@@ -127,7 +127,7 @@ class RecordWriter(RecordReader):
         # The head describes all of the lines, so only the last page carries it.
         for page in earlier_pages:
             await self._append_page(page, b"", with_grace=False)
-        reserve = self._client.reserve_of(self.header.config) if is_thrifty and not with_grace else None
+        reserve = self._client.reserve_of(self.header.config) if quorum_first and not with_grace else None
         copies = await self._append_page(last_page, head, with_grace=with_grace, reserve=reserve)
         self.own_term = term
         return copies

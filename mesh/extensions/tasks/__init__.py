@@ -1,4 +1,10 @@
-"""Tasks: long work that is submitted once, and finishes although nodes crash."""
+"""Durable tasks: long work that is submitted once, and finishes although nodes crash.
+
+Each task has a journal (``journal``), which is stored in a replicated log (``store``). One of the log's keepers, the
+coordinator, assigns the task to a node (``scheduling``). That node, the owner, calls the task's function and records
+the outcome of each step (``execution``). After a crash the next owner replays the function with those outcomes. A
+``once`` is a step that runs at most once. A slot is one unit of an agent's concurrency limit. Start with ``engine``.
+"""
 
 from mesh.base.manifest import CommandEntry, Manifest
 
@@ -19,7 +25,7 @@ MANIFEST = Manifest(
     errors=("journal.errors",),
     spaces=("mesh.schedules",),
     reader_requests=(
-        # They change nothing.
+        # These requests only read.
         "mesh/records/list",
         "mesh/tasks/delayed",
         "mesh/tasks/pending",

@@ -1,4 +1,4 @@
-"""Tasks, as a client uses them. Its handles are those of a node, which read their journals through a member."""
+"""The task API of ``Client``. It uses the same handles as a node, which read their journals through a member."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PLANS_MAX, PLAN_AGAIN_S = 16, 0.1  # for one task, with growing pauses: as long 
 
 
 class RemoteSource:
-    """See ``journal.Source``."""
+    """Implements ``journal.Source`` by requests to a member."""
 
     def __init__(self, connection: Callable[[], Connection], id: str) -> None:
         self._connection, self.id = connection, id
@@ -44,7 +44,7 @@ class RemoteSource:
         self._has_read = self._starts_again = self._is_stale = False
 
     def begin(self, view: View) -> None:
-        """This client has just submitted the task."""
+        """Initialize the reader of a task that this client has just submitted."""
         self.view, self._first, self._pages = view, view.entries, view.pages
 
     @property

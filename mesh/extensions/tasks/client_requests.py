@@ -1,4 +1,4 @@
-"""The requests by which a client submits, reads and steers tasks.
+"""The requests by which a client submits, reads and controls tasks.
 
 A client computes the status of a task itself, from its entries. For each handle its member keeps a reader of the
 journal. A member that does not have that reader opens a new one, and the client reads from the beginning again.
@@ -125,7 +125,7 @@ class TaskRequest(ControlRequest, frozen=True):
 class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
     """The first step of a submit. The answer is a ``Plan`` or None. ``failed`` is a plan that found no majority.
 
-    The plan lets a client repeat the second step at another member. With an id alone, a member that is cut off would
+    The plan lets a client repeat the second step at another member. With an id alone, a partitioned member would
     create a second record on other keepers, and the task would run twice.
     """
 

@@ -1,4 +1,4 @@
-"""The control requests about tasks."""
+"""The control requests with which ``gossamer task`` submits, lists, shows and changes tasks on a running node."""
 
 from __future__ import annotations
 

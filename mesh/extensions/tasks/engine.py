@@ -1,4 +1,4 @@
-"""The tasks of one node: submits them, finds them, coordinates some and runs some."""
+"""The task engine of a node: submits and finds tasks, and connects their storage, scheduling and execution."""
 
 from __future__ import annotations
 
@@ -389,7 +389,7 @@ class Engine(Reasons):
         """Return the names of the members that run an earlier release."""
         return [self.store.records.members.name(member) for member in self._context.members.older()]
 
-    def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
+    def are_partitioned(self, keepers: tuple[bytes, ...]) -> bool:
         """Return whether a majority of these members may hold a record behind a partition."""
         members = self.store.records.members
         for keeper in members.missing(Config(keepers)):

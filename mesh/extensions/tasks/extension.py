@@ -1,4 +1,4 @@
-"""The extension for tasks. It joins agents, records and blobs."""
+"""The extension that adds durable tasks to a node. It builds on the agents, records and blobs extensions."""
 
 from __future__ import annotations
 

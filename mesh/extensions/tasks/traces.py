@@ -1,4 +1,4 @@
-"""Spans from the journal of a task. These outlast the nodes that ran it, and their memory."""
+"""Rebuilds tracing spans from task journals, so that a trace survives the nodes that held its spans in memory."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None
         await wait_until(lambda: over.is_set() or _met(node) >= {*staying, *leaving}, POLL_S, MEMBERS_S)
         await records.keeper.loaded.wait()
         await wait_until(
-            lambda: over.is_set() or not (records.keeper.unverified or records.keeper.doubted), POLL_S, MEMBERS_S
+            lambda: over.is_set() or not (records.keeper.unverified or records.keeper.maybe_obsolete), POLL_S, MEMBERS_S
         )
         is_whole = not over.is_set() and await _is_state_copied(node, staying)
     finally:

@@ -1,6 +1,6 @@
 """``Backend``: linearizable keys with revisions, transactions, watches and leases. The model is etcd's API v3.
 
-One counter, the *revision*, orders all changes. It is at least 1. A transaction that changes something raises it, and
+One counter, the revision, orders all changes. It is at least 1. A transaction that changes something raises it, and
 all its changes have that revision. Keys and values are bytes, and keys sort as bytes do.
 """
 
@@ -39,7 +39,6 @@ class Range(Struct, frozen=True, array_like=True, gc=False):
 
     @classmethod
     def of_key(cls, key: bytes) -> Range:
-        """The range with only ``key``."""
         return cls(key, key + b"\0")
 
     @classmethod
@@ -62,7 +61,7 @@ class Page(Struct, frozen=True, array_like=True):
 
 
 class Compare(Struct, frozen=True, array_like=True, gc=False):
-    """Holds if that ``field`` of the key's entry equals ``revision``. Both fields of an absent key are 0."""
+    """A condition: the ``field`` of the key's entry equals ``revision``. Both fields of an absent key are 0."""
 
     key: bytes
     field: Literal["created", "modified"]
@@ -169,7 +168,7 @@ class Backend(ABC):
 
     @property
     def remembers_ids(self) -> bool:
-        """See the class."""
+        """Whether transactions are deduplicated by their ``id``."""
         return False
 
     @abstractmethod

@@ -1,4 +1,4 @@
-"""Runs a command while this process holds a lease. ``guard`` is the command's parent, and ends it in time."""
+"""Runs the command of ``gossamer lock`` under a lease. Its parent, the ``guard`` process, ends it before expiry."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ REPORTS = 20  # how often the deadline is reported to the guard in one time to l
 
 
 class HeldCommand:
-    """Create it before any thread starts, since it blocks the signals that it passes on."""
+    """A command that runs under a lock. Create it before any thread starts, since it blocks signals to forward them."""
 
     def __init__(self, name: str, words: Sequence[str], ttl_s: float) -> None:
         self._name = name

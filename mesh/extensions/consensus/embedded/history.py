@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from mesh.extensions.consensus.base.backend import Event, StoredKey
 
-CHANGE_BYTES = 512  # what a change counts beside its key and values; about its cost in memory
+CHANGE_BYTES = 512  # the approximate memory overhead of a change, beyond its key and values
 
 
 class Change(Struct, frozen=True, array_like=True, gc=False):

@@ -1,4 +1,4 @@
-"""The store as the state machine of a group, with what each voter holds only for itself: the deadlines of leases."""
+"""The key-value store as a Raft state machine, plus the lease deadlines, which each voter tracks locally."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _query = msgspec.msgpack.Decoder(Query).decode
 
 
 class KeyValueMachine:
-    """See ``StateMachine``. ``clock`` is monotonic, in seconds. It never influences the replicated state.
+    """Implements ``StateMachine``. ``clock`` is monotonic, in seconds, and never influences the replicated state.
 
     Every voter counts a lease's time from when it applies the grant or the renewal. The holder counts from before it
     sent that command, so it gives up first, whichever voter leads by then.
@@ -50,7 +50,6 @@ class KeyValueMachine:
         self._searched: dict[Watch, tuple[int, int]] = {}  # up to which revision it has no event; bytes passed over
 
     def apply(self, command: bytes) -> bytes:
-        """Carry out a committed command, and return its result."""
         try:
             decoded = _command(command)
         except msgspec.MsgspecError:
@@ -70,7 +69,7 @@ class KeyValueMachine:
         return result
 
     def _checkpoint_at(self, id: int) -> float:
-        """In whole seconds, so that many leases share one search and one entry."""
+        """Return when the next checkpoint is due, in whole seconds so that many leases share a search and an entry."""
         lease = self.store.leases[id]
         recorded_at = self._deadlines[id] - lease.left_s
         return math.ceil(recorded_at + min(max(CHECKPOINT_AFTER * lease.ttl_s, AGAIN_S), CHECKPOINT_MAX_S))
@@ -81,16 +80,14 @@ class KeyValueMachine:
         self._restart_deadlines()
 
     def snapshot(self) -> bytes:
-        """The replicated state."""
         return self.store.snapshot()
 
     def restore(self, snapshot: bytes) -> None:
-        """Replace the replicated state."""
         self.store = Store.restored(snapshot, self.store.limits)
         self._restart_deadlines()
 
     def _restart_deadlines(self) -> None:
-        """Any lease may have had its renewal or checkpoint just now."""
+        """Count each lease's time from now, since it may have had its renewal or checkpoint a moment ago."""
         now = self._clock()
         self._deadlines = {id: now + each.left_s for id, each in self.store.leases.items()}
         self._next_due = now

@@ -45,7 +45,7 @@ from mesh.extensions.consensus.embedded.wire import (
 )
 from mesh.extensions.consensus.group.machine import GENERATION_BITS
 
-ENTRY_BYTES = 256  # what a key or a remembered result counts beside its bytes; about its cost in memory
+ENTRY_BYTES = 256  # the approximate memory overhead of a key or a cached result
 FRAMING_BYTES = 40  # at most what an entry or an event adds to its key and value in a result
 LEASE_KEYS_MAX = 64  # so that the events of its end fit into one result
 NOT_RENEWABLE = -1  # instead of the number of renewals
@@ -82,7 +82,7 @@ class _Snapshot(Struct, array_like=True):
 
 
 class Store:
-    """See ``mesh/extensions/consensus/base/backend.py`` for what its commands and queries mean."""
+    """The key-value store of one voter. ``base/backend.py`` defines the meaning of its commands and queries."""
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
@@ -278,5 +278,5 @@ class Store:
 
 
 def _size(entry: StoredKey | None) -> int:
-    """What it counts towards the limit. Keys with a lease are free, so that a full store still grants locks."""
+    """Return the bytes that count towards the limit. Leased keys count 0, so that a full store still grants locks."""
     return 0 if entry is None or entry.lease else ENTRY_BYTES + len(entry.key) + len(entry.value)

@@ -184,7 +184,8 @@ class EtcdBackend(Backend):
         )
 
     async def _change_lease(self, call: Call, path: str, body: dict[str, Any], done: Cause) -> bool:
-        """``done``: the error that shows that it is done already. False: it was, and not by an earlier attempt."""
+        """Grant or revoke a lease. The error ``done`` means that this had already happened. Return False if it had,
+        other than by an earlier attempt of this call."""
 
         async def attempt(member: Member, token: str) -> None:
             await self._cluster.confirm(member, token)

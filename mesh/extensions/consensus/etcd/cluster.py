@@ -1,4 +1,4 @@
-"""Requests to an etcd cluster: which member gets them, when they are repeated, and the token that they carry."""
+"""Sends requests to an etcd cluster, with failover between its members, retries and authentication."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _TRY_AGAIN = {Cause.UNKNOWN, Cause.UNAVAILABLE, Cause.UNUSABLE, Cause.TOKEN}
 
 @dataclass(slots=True)
 class Member:
-    """An address of the URL. ``confirmed_at``: when it last answered with a majority, by the loop's clock."""
+    """One etcd endpoint of the URL. ``confirmed_at`` is the loop time at which it last proved to have a quorum."""
 
     address: str
     confirmed_at: float = -math.inf
@@ -127,7 +127,7 @@ class Cluster:
             self._token = None
 
     async def _log_in(self, member: Member) -> str:
-        async with self._login:  # etcd takes 0.1 s of a processor to check a password
+        async with self._login:  # etcd takes 0.1 s of CPU time to check a password
             if self._token is None:
                 try:
                     self._token = (

@@ -1,4 +1,4 @@
-"""Single requests to one member of etcd over HTTP. Nothing here is repeated."""
+"""Sends single HTTP requests to one etcd member. Retries and failover are in ``cluster``."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ class Connections:
         )
 
     def _checked(self, address: str, reply: R) -> R:
-        """Two clusters would each grant the same lock."""
+        """Reject a response from another cluster than the earlier ones: two clusters would each grant the same lock."""
         self._answered.add(address)
         self._cluster = self._cluster or (reply.header.cluster_id, address)
         if reply.header.cluster_id != self._cluster[0]:

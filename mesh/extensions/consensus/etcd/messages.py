@@ -1,4 +1,4 @@
-"""What etcd's gateway answers, and what its errors mean.
+"""The JSON responses of etcd's gRPC gateway, and the classification of its errors.
 
 In its JSON, bytes are base64, integers are text, and a field with a zero value is left out.
 
@@ -22,7 +22,7 @@ class Header(Struct):
 
 
 class Reply(Struct):
-    """Any answer. One without a header is not from etcd."""
+    """The base of all etcd responses. A response without a header is not from etcd."""
 
     header: Header
 
@@ -68,7 +68,7 @@ class GrantReply(Reply):
 
 
 class RenewalReply(Reply):
-    """``ttl`` is 0 if the lease does not exist."""
+    """The response to a lease renewal. ``ttl`` is 0 if the lease does not exist."""
 
     ttl: int = field(default=0, name="TTL")
 
@@ -79,7 +79,7 @@ class WatchEvent(Struct):
 
 
 class WatchReply(Reply):
-    """``fragment``: the next reply continues this one."""
+    """One response of a watch. With ``fragment``, the next response continues this one."""
 
     created: bool = False
     canceled: bool = False
@@ -155,7 +155,7 @@ class Failure(Exception):
 
     @classmethod
     def of_text(cls, text: str) -> Failure:
-        """From etcd's text. The reason repeats known words only, since a proxy's error might quote the request."""
+        """Classify etcd's error text. Only known words are repeated, since a proxy's error might quote the request."""
         for words, (cause, remedy) in _MEANINGS.items():
             if words in text:
                 return cls(cause, words, remedy)

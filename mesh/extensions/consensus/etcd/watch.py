@@ -103,7 +103,7 @@ async def _check_history(
 
 
 async def _next(cluster: Cluster, member: Member, token: str, replies: Replies, patience_s: float) -> WatchReply:
-    """A member that is frozen or cut off sends nothing, as does one without changes. A read shows the difference."""
+    """Wait for the next response. A frozen or partitioned member is as silent as an idle one, so probe by a read."""
     reading = asyncio.ensure_future(anext(replies))
     try:
         while not (await asyncio.wait([reading], timeout=FRESH_S))[0]:

@@ -1,4 +1,4 @@
-"""What each change of the voters can lose."""
+"""Describes what each change of the Raft voters can lose, so that commands can ask for confirmation."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Which groups of voters exist, and who is in them: a shared space that every member has.
+"""Lists the Raft groups of a mesh and their voters, in a space that is replicated to every member.
 
-It only helps to find the voters. Who counts for a majority is decided by the log of the group alone.
+It only helps to find the voters. The group's own log decides which of them count for a quorum.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def short_hash(value: object) -> str:
 
 
 class Directory:
-    """``groups`` has the valid groups with their generations. More than one is a conflict."""
+    """The known Raft groups. ``groups`` has the valid ones with their generations. More than one is a conflict."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -40,7 +40,7 @@ class Directory:
         self.read()
 
     def read(self) -> None:
-        """Take up the changes of the space."""
+        """Reload the groups and their voters from the space."""
         self.charters = self._decoded("charters", Charter)
         self._rosters = self._decoded("rosters", Roster)
         replaced = {key for each in self.charters.values() for key in each.replaces}
@@ -51,9 +51,9 @@ class Directory:
         self.group = next(iter(self.groups)) if len(self.groups) == 1 else ""
 
     def reopen(self) -> bool:
-        """Write all again if the space was dropped, as data of format 3 may record. Returns whether it was.
+        """Rewrite all entries if the space was dropped, as data of format 3 may record. Returns whether it was.
 
-        New members would otherwise find no voters, and found a second group.
+        New members would otherwise find no voters, and bootstrap a second group.
         """
         dropped = self.space
         with suppress(MeshError):  # the node stops, or it may not write and gets them from the voters
@@ -99,7 +99,7 @@ class Directory:
         return next((each.names[voter] for each in self._rosters.values() if voter in each.names), node_of(voter).short)
 
     def names(self, voters: tuple[bytes, ...]) -> str:
-        """Their names in a row."""
+        """Return the names of these voters as one string."""
         return ", ".join(sorted(map(self.name, voters)))
 
     def problem(self, voter: bytes, report: Report | None) -> str:
@@ -136,7 +136,7 @@ class Directory:
         return Charter(group or short_hash((founders, replaces))[:8], generation, replaces, founders)
 
     def publish(self, charter: Charter, roster: Roster) -> None:
-        """Write what is new of them, as one change. Raises what a write to a space raises."""
+        """Write the charter and the roster atomically, if they are new. Raises the errors of a write to a space."""
         key = short_hash(charter)
         is_new = key not in self.charters
         is_newer = roster.index > self.roster(charter.group).index
@@ -149,7 +149,7 @@ class Directory:
             self.read()
 
     def try_publish(self, charter: Charter, roster: Roster) -> None:
-        """For a caller that repeats it. The node has reported why the space cannot be written."""
+        """Like ``publish``, but ignore a failed write: the node has reported it, and the caller retries."""
         with suppress(MeshError):
             self.publish(charter, roster)
 

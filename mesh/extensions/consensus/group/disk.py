@@ -1,4 +1,4 @@
-"""The log of this voter on disk.
+"""Stores this voter's Raft log on disk, under these keys:
 
     h           the head: whose log it is, term and vote, and which of the records below belong to it
     o           the id that this node has offered for a new log
@@ -30,8 +30,8 @@ DISK_FAILS = "cannot write to its disk"
 
 
 class Head(Struct, array_like=True):
-    """``serial`` counts the writes; the records begin at ``first``. ``seen``: see ``Consensus``, by voter. With a
-    ``problem`` the log never takes part again, and only serves a recovery."""
+    """The metadata of a log. ``serial`` counts the writes, and the records begin at ``first``. ``seen`` is as in
+    ``wire.Consensus``, by voter. A log with a ``problem`` never votes again, and only serves a recovery."""
 
     voter: bytes
     charter: Charter
@@ -49,7 +49,7 @@ def _key(kind: bytes, number: int) -> bytes:
 
 
 class Disk:
-    """At most one log, and the offer of a new one."""
+    """A voter's storage: at most one Raft log, and the id that it has offered for a new one."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -92,7 +92,6 @@ class Disk:
         return offered
 
     def new_id(self) -> bytes:
-        """A new id for a log of this node."""
         return bytes(self._context.id) + self._context.rng("voters").randbytes(TOKEN_BYTES)
 
     def create(self, head: Head, snapshot: Snapshot, saved: Callable[[], None]) -> None:

@@ -1,4 +1,4 @@
-"""Finds the leader, sends the calls of this member to it in batches, and repeats them until their timeout."""
+"""Forwards a member's reads and writes to the Raft leader in batches, and retries them until their timeout."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Kind = Literal["write", "read"]
 
 
 class Call(Struct, eq=False):
-    """``attempt`` is the batch in which it is on its way, or 0. ``is_in_doubt``: an earlier one may take effect."""
+    """A pending call. ``attempt`` is its batch in flight, or 0. ``is_in_doubt``: an earlier send may take effect."""
 
     kind: Kind
     body: bytes
@@ -92,7 +92,7 @@ class Forwarder:
         return len(self.calls), CALLS_MAX
 
     def _remove(self, number: int) -> Call | None:
-        """The call, if its caller still waits."""
+        """Remove a call, and return it if its caller still waits."""
         self._unsent.pop(number, None)
         call = self.calls.pop(number, None)
         return None if call is None or call.future.done() else call
@@ -103,7 +103,6 @@ class Forwarder:
             call.future.set_exception(self.no_quorum(call.what, call.began, why, remedy, may_take_effect))
 
     def close(self) -> None:
-        """End all calls."""
         for timer in (self._timer, self._flushing):
             if timer is not None:
                 timer.cancel()
@@ -173,7 +172,7 @@ class Forwarder:
         now = self._context.clock()
         for number, call in list(self.calls.items()):
             age = now - call.began
-            if age + TICK_S > call.timeout or (not self._group and self.has_no_hope(age)):
+            if age + TICK_S > call.timeout or (not self._group and self.is_wait_futile(age)):
                 self._fail(number)
             elif now - max(call.sent_at or call.began, self._found_at) > min(PATIENCE_S, call.timeout / 3):
                 self._lose_leader()
@@ -181,7 +180,7 @@ class Forwarder:
             self._timer = self._context.call_later(TICK_S, self._tick)
             self._flush()
 
-    def has_no_hope(self, waited_s: float) -> bool:
+    def is_wait_futile(self, waited_s: float) -> bool:
         """Whether it is useless to wait for a single group."""
         joining = self._context.joining
         is_early = waited_s < BOOTSTRAP_S or joining.awaits("announcements", SPACE) or joining.awaits("required member")
@@ -190,14 +189,14 @@ class Forwarder:
     # -- answers
 
     def on_results(self, note: Results) -> None:
-        """Calls have ended."""
+        """Complete the calls whose results have arrived."""
         for number, result in note.items:
             if (call := self._remove(number)) is not None:
                 call.future.set_result(result)
         self._flush_soon()
 
     def on_opened(self, note: Opened) -> None:
-        """This member has a session."""
+        """Adopt the session that the leader has opened."""
         # Also the answer to an earlier attempt counts, or a slow group would never give us one.
         if not self._session and note.group == self._group and 0 <= self._number - note.attempt < 1 << 32:
             self._session = note.session
@@ -205,7 +204,7 @@ class Forwarder:
             self._flush_soon()
 
     def on_refused(self, note: Refused) -> None:
-        """An attempt has failed."""
+        """Handle a batch that a voter has refused."""
         is_ours = note.attempt == self._opening
         if is_ours:
             self._opening = 0
@@ -222,7 +221,7 @@ class Forwarder:
     # -- the leader
 
     def on_directory(self) -> None:
-        """The valid group may be another one."""
+        """React to a change of the directory, after which another group may be the valid one."""
         if self._group != self._directory.group:
             self._group = self._directory.group
             self._reports = {}
@@ -234,7 +233,7 @@ class Forwarder:
         self._flush_soon()
 
     def on_members(self) -> None:
-        """The leader may be down."""
+        """React to a change of membership, in which the leader may have gone down."""
         if self._leader is not None and self._leader != self._context.id and not self._context.is_present(self._leader):
             self._lose_leader()
 
@@ -260,7 +259,6 @@ class Forwarder:
                 self.on_leader(report.term, sender)
 
     def on_leader(self, term: int, leader: NodeId) -> None:
-        """``leader`` leads in ``term``."""
         if term < self._term:
             return  # a frozen leader has woken up
         now = self._found_at = self._context.clock()

@@ -50,7 +50,7 @@ _decode_request = msgpack.Decoder(wire.Request).decode
 
 
 class Group:
-    """The voters, as one run of one member uses them. ``what`` names a call in errors, such as "a write"."""
+    """A running member's access to the Raft group. ``what`` names a call in errors, such as "a write"."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class Group:
                     began = began or (clock() if wait else called)
             began = began or clock()
             if clock() + AGAIN_S >= began + timeout or (
-                not directory.group and self.forwarder.has_no_hope(clock() - began)
+                not directory.group and self.forwarder.is_wait_futile(clock() - began)
             ):
                 raise self.forwarder.no_quorum(what, began)
             self.forwarder.search()
@@ -158,7 +158,6 @@ class Group:
                 await asyncio.sleep(AGAIN_S / 5)
 
     def close(self) -> None:
-        """The node ends."""
         self._is_closed = True
         self._end_members()
         if self.replica is not None:
@@ -174,7 +173,7 @@ class Group:
         return True
 
     def on_note(self, sender: NodeId, raw: bytes) -> None:
-        """Handle what another member has sent."""
+        """Handle a one-way message from another member."""
         try:
             note = _decode_note(raw)
         except DecodeError as wrong:
@@ -276,7 +275,7 @@ class Group:
                 replica = replica or self._restored
                 if replica is not None and request.group == self.directory.group:
                     self._take_over(replica, request.charter)
-                elif (own := self.replica) is not None and own.is_open:  # its disk may have refused the charter
+                elif (own := self.replica) is not None and own.is_open:  # writing the charter to disk may have failed
                     self.directory.try_publish(own.head.charter, self._first_roster(own.raft.log.snapshot))
                 return self._report(request.group)
         return None

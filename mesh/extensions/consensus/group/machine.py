@@ -1,4 +1,4 @@
-"""What a group replicates."""
+"""The interface of the state machine that a Raft group replicates."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Protocol
 
 VALUE_BYTES_MAX = 240 << 10  # size of one command, query or result, so that it fits into one message
 GENERATION_BITS = 31  # a generation is below 2**31
-GENERATION_STEP = 256  # and at least this much above each one that was known when it began, except after a restore
+GENERATION_STEP = 256  # and at least this much above all earlier known generations, except after a restore
 
 
 class StateMachine(Protocol):
-    """Each voter has one. No method may raise, and no result may exceed ``VALUE_BYTES_MAX``.
+    """The state machine of one voter. No method may raise, and no result may exceed ``VALUE_BYTES_MAX``.
 
     Only ``apply``, ``advance`` and ``restore`` change the replicated state. They must be deterministic, so they get no
     time. ``now`` is the monotonic time of this node in seconds.

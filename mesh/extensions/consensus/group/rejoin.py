@@ -1,4 +1,4 @@
-"""Makes a restored node a voter again.
+"""Makes a node that was restored from a backup a Raft voter again.
 
 Its log never votes, since it has forgotten votes and entries. While the others have a leader, the node joins them with
 a new log. Otherwise it waits until all voters answer. The newest log then continues in a new generation, so that tokens
@@ -27,7 +27,7 @@ Step = Literal["wait", "join", "recover", "done"]
 
 
 def next_step(survey: Survey, me: NodeId, *, was_voter: bool) -> Step:
-    """``was_voter``: in a group that this one has replaced."""
+    """Decide what a restored node does next. ``was_voter``: it voted in a group that this one has replaced."""
     # A leader may not have noticed yet that it has lost its majority. Joining it would discard this log in vain.
     if survey.leader is not None and not survey.is_lost:
         is_listed = me in map(node_of, survey.roster.names)

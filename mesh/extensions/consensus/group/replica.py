@@ -41,7 +41,7 @@ from mesh.transport.upkeep import UpkeepCall
 SETTINGS = Settings(commit_delay_ns=2_000_000)  # saves two messages for each single write
 LOG_BYTES_MIN = 2 << 20  # a log is compacted when it has this size, and at least that of its snapshot
 CAUGHT_UP_ENTRIES = 64  # a learner that lags by no more may vote
-PAUSED_S = 0.25  # between two looks whether a paused voter may continue
+PAUSED_S = 0.25  # how often a paused voter checks whether it may continue
 _encode = msgpack.Encoder().encode
 
 
@@ -87,7 +87,7 @@ class Replica:
         self._is_open = False
 
     def start(self) -> None:
-        """The head is on disk."""
+        """Begin to take part. Call this once the head of the log is on disk."""
         self._is_open = True
         self._work()
 
@@ -112,7 +112,6 @@ class Replica:
 
     @property
     def is_active(self) -> bool:
-        """Whether it takes part."""
         return self._is_open and not self.problem and self.group in self._directory.groups
 
     @property
@@ -163,7 +162,7 @@ class Replica:
                 self._work_soon()
 
     def _work_soon(self) -> None:
-        """All that arrives in one turn of the loop shares a write and a message."""
+        """Schedule Raft's work, so that all input of one loop iteration shares a write and a message."""
         if self._step is None and self._is_open:
             self._step = self._context.call_later(0, self._work)
 
@@ -354,7 +353,6 @@ class Replica:
         return Roster(self.raft.log.config_index, config.voters, config.learners, names)
 
     def report(self) -> Report:
-        """The state of this voter."""
         raft = self.raft
         log = raft.log
         is_leader = self.is_leader

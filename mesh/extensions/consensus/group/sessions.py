@@ -1,4 +1,4 @@
-"""The replicated state: a state machine, and the sessions that give a repeated command its effect once.
+"""Client sessions around the Raft state machine, which deduplicate retried commands so that each applies once.
 
 Source: Ongaro 2014, "Consensus: Bridging Theory and Practice", section 6.3. Sessions end by use and size, never by
 time, so that all voters end them at the same entry.
@@ -12,7 +12,7 @@ from mesh.extensions.consensus.group.machine import StateMachine
 from mesh.extensions.consensus.group.wire import Advance, Commands, OpenSession
 
 SESSIONS_MAX = 4096  # one for each run of a member; beyond it the least recently used expires
-RESULT_BYTES_MAX = 32 << 20  # size of results that may be asked for again; the same
+RESULT_BYTES_MAX = 32 << 20  # size of the results that are cached for retries; beyond it too
 RESULT_OVERHEAD_BYTES = 64
 
 _decode_entry = msgpack.Decoder(OpenSession | Commands | Advance).decode
@@ -31,7 +31,7 @@ def _size(results: dict[int, bytes]) -> int:
 
 
 class ReplicatedState:
-    """What the entries of the log change."""
+    """The state to which log entries are applied: the state machine and the client sessions."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
@@ -89,7 +89,6 @@ class ReplicatedState:
         return msgpack.encode((self.generation, sessions, self.machine.snapshot()))
 
     def restore(self, snapshot: bytes) -> None:
-        """Replace the state."""
         self.generation, sessions, data = _decode_snapshot(snapshot)
         self._sessions = dict(sessions)
         self._bytes = sum(_size(each.results) for _, each in sessions)

@@ -1,4 +1,4 @@
-"""``node.voters``: found, list and change the voters. Any member can do this, and each call can be repeated."""
+"""``node.voters``: bootstraps, lists and changes the Raft group. Any member may call it, and repeat any call."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from mesh.extensions.consensus.group.wire import Report, Roster, node_of
 from mesh.transport.identity import NodeId
 
 T = TypeVar("T")
-VOTERS_MAX = 9  # each further voter makes every write dearer
+VOTERS_MAX = 9  # each further voter makes every write more expensive
 CHANGE_S = 30.0
 ASK_S = 1.0  # for the answer of one member
 AGAIN_S = 0.05
@@ -224,7 +224,7 @@ class Voters:
     # -- looking
 
     def _deadline(self, timeout: float | timedelta) -> float:
-        """Each change begins with this. Raises ``AccessDenied``."""
+        """Check the right to change the voters, and return the deadline of the change. Raises ``AccessDenied``."""
         self._context.rights.require(VOTE)
         return self._context.clock() + to_seconds(timeout)
 

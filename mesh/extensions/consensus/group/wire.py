@@ -25,11 +25,11 @@ def node_of(voter: bytes) -> NodeId:
 
 
 class Record(Struct, array_like=True, frozen=True):
-    """Trailing fields of a newer version are ignored."""
+    """The base of these structures. Decoding ignores trailing fields from a newer version."""
 
 
 class Charter(Record, frozen=True):
-    """A person's decision that ``group`` is the group of this mesh. It ends the charters that it ``replaces``.
+    """The record of a bootstrap, choice or recovery that makes ``group`` valid. It ends those that it ``replaces``.
 
     ``founders``, the initial voters, begin with an empty state. A chosen or recovered group has none.
     """
@@ -105,7 +105,7 @@ class Batch(Record, frozen=True, tag=4):
 
 
 class Opened(Record, frozen=True, tag=5):
-    """The answer to "open"."""
+    """The response to an "open" batch, with the new session."""
 
     group: str
     attempt: Number
@@ -119,7 +119,7 @@ class Results(Record, frozen=True, tag=6):
 
 
 class Refused(Record, frozen=True, tag=7):
-    """An attempt has failed. Only with "deposed" it may still take effect."""
+    """The response to a batch that has failed. Only after "deposed" may the batch still take effect."""
 
     attempt: Number
     reason: Literal["unavailable", "expired", "deposed"]
@@ -131,14 +131,14 @@ Note: TypeAlias = Consensus | Probe | Report | Batch | Opened | Results | Refuse
 
 
 class Inspect(Record, frozen=True, tag=20):
-    """Answer: a ``Report``."""
+    """Requests a member's ``Report``."""
 
     group: str
 
 
 class Enlist(Record, frozen=True, tag=21):
-    """Answer: the id with which the receiver can vote in ``group``, or None if it knows other groups. A bootstrap
-    names no group; with ``force`` it replaces those that there are. The receiver stops using the id ``discard``."""
+    """Requests the id with which the receiver can vote in ``group``. The response is None if it knows other groups. A
+    bootstrap names no group, and with ``force`` replaces existing ones. The receiver stops using the id ``discard``."""
 
     group: str
     force: bool = False
@@ -146,7 +146,7 @@ class Enlist(Record, frozen=True, tag=21):
 
 
 class Change(Record, frozen=True, tag=22):
-    """Asks the leader to begin one step, if its configuration is still that of ``index``. No answer but nil."""
+    """Asks the leader to begin one membership change, if its configuration is still that of ``index``. Returns nil."""
 
     group: str
     index: Number
@@ -162,7 +162,7 @@ class TakeOver(Record, frozen=True, tag=23):
 
 
 class Peek(Record, frozen=True, tag=24):
-    """Answer: whether the voter could serve it, and the result."""
+    """A possibly stale read from any voter. The response has whether the voter could serve it, and the result."""
 
     group: str
     query: bytes
@@ -175,7 +175,7 @@ Request: TypeAlias = Inspect | Enlist | Change | TakeOver | Peek
 
 
 class OpenSession(Record, frozen=True, tag=1):
-    """Its index becomes the id of the session."""
+    """Opens a client session. The index of this entry becomes the session's id."""
 
 
 class Commands(Record, frozen=True, tag=2):

@@ -1,4 +1,4 @@
-"""What a shell gives to Raft and gets from it: settings, the stored state, the work to do, and errors."""
+"""The interface between the Raft core and its I/O layer (the shell): settings, stored state, work and errors."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Diverged(RaftError):
 
 
 class Role(Enum):
-    """A learner is a follower that never begins an election."""
+    """The role of a Raft server. A learner is a follower that never begins an election."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -40,7 +40,7 @@ class Role(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """Times decide how soon a group recovers. Safety depends on none of them, and on no clock."""
+    """Raft's timeouts and limits. Timeouts decide how soon a group recovers; safety depends on no clock."""
 
     heartbeat_ns: int = 150_000_000  # a follower misses five before it begins an election
     election_ns: int = 750_000_000  # a follower waits one to two times this, so a silent leader is replaced within 2 s

@@ -37,7 +37,7 @@ from mesh.extensions.consensus.raft.wire import (
 
 
 class Raft:
-    """The shell may read the attributes without an underscore, and changes none.
+    """One Raft server. The shell may read its public attributes, and changes none.
 
     After a start, the first ``Ready`` has the stored snapshot and the entries that are known to be committed.
     """
@@ -61,7 +61,7 @@ class Raft:
         self._durable_vote = (self.term, self.voted_for)
         self._write: Write | None = None
 
-        # Of a follower or candidate.
+        # State of a follower or candidate.
         self._election_at = now if self.config.voters == (me,) else now + self._election_timeout()
         self._heard_at = now  # from the leader
         self._hurry_until = now
@@ -71,7 +71,7 @@ class Raft:
         self._answered = (0, 0)  # the round and match of the last `Appended`
         self._incoming: tuple[int, bytearray] | None = None  # the index of a snapshot, and its bytes so far
 
-        # Of a leader.
+        # State of a leader.
         self.followers: dict[ServerId, Progress] = {}
         self.successor: ServerId | None = None
         self._transfer_until = now
@@ -85,7 +85,7 @@ class Raft:
 
     @property
     def config(self) -> Config:
-        """The newest in the log. It counts whether it is committed or not (section 4.1)."""
+        """The newest configuration in the log. It applies whether it is committed or not (section 4.1)."""
         return self.log.config
 
     @property
@@ -270,7 +270,7 @@ class Raft:
                 self._outbox.append((sender, Appended(self.term, 0, 0)))  # the old leader steps down
             return False
         if message.term > self.term:
-            # A server that was removed, or cut off, must not depose a leader that works (section 4.2.3).
+            # A server that was removed or partitioned must not depose a leader that works (section 4.2.3).
             if isinstance(message, RequestVote) and not message.is_transfer and self._has_live_leader(now):
                 return False
             if self.role is Role.LEADER and sender not in self.followers and isinstance(message, Appended | PreVote):

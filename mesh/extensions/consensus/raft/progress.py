@@ -10,7 +10,7 @@ from mesh.extensions.consensus.raft.wire import Append, LogEntry, PartReceived, 
 
 
 class Progress:
-    """The leader sends ahead without waiting for answers, up to ``in_flight_bytes_max``.
+    """Replication to one follower. The leader pipelines entries, up to ``in_flight_bytes_max``.
 
     No timer repeats a message. A heartbeat names the end of what was sent, so a follower that has missed something
     rejects it, and the leader goes back. The same holds for the parts of a snapshot.

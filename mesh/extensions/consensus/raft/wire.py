@@ -66,13 +66,13 @@ class RequestPreVote(_Message, frozen=True, tag=1):
 
 
 class PreVote(_Message, frozen=True, tag=2):
-    """``term`` is the one that was asked for if the answer is yes, and otherwise the sender's own."""
+    """The response to ``RequestPreVote``. ``term`` is the requested one if granted, and otherwise the sender's."""
 
     is_granted: bool
 
 
 class RequestVote(_Message, frozen=True, tag=3):
-    """With ``is_transfer`` the leader has asked for this election, so its followers need not protect it."""
+    """Asks for a vote. With ``is_transfer`` the leader wants this election, so its followers need not protect it."""
 
     last_index: Number
     last_term: Number

@@ -1,4 +1,4 @@
-"""Lets holders learn before their next renewal that a person has ended their lease.
+"""Breaks locks by force, and notifies their holders before the next lease renewal would.
 
 An eviction changes one key, and a recovery or a choice between groups ends the history. So one watch of that key serves
 all holders of a node or client. It only makes them renew early; the renewal decides.
@@ -33,7 +33,7 @@ async def evict(backend: Backend, lease: int, broken_key: bytes = b"") -> None:
 
 
 class EvictionWatch:
-    """Has a task only while there are holders."""
+    """Watches for evictions on behalf of all local lock holders. It runs only while there are any."""
 
     def __init__(self, backend: Backend, spawn: Callable[[Coroutine[Any, Any, None], str], Any]) -> None:
         self._backend = backend
@@ -47,7 +47,6 @@ class EvictionWatch:
         self._holders[renew] = None
 
     def discard(self, renew: asyncio.Event) -> None:
-        """The reverse of ``add``."""
         if renew in self._holders:
             del self._holders[renew]
             if not self._holders:

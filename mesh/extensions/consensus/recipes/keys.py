@@ -1,4 +1,4 @@
-"""Linearizable keys."""
+"""``node.kv``: a linearizable key-value store with conditional writes and transactions, on top of a ``Backend``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from mesh.extensions.consensus.recipes.watch import Feed, KeyWatch
 from mesh.transport.backoff import FULL_JITTER, pause_after
 
 UPDATES_MAX = 100  # attempts of one ``update``
-PAUSE_S = 0.002  # at most between them, doubled each time
+PAUSE_S = 0.002  # the longest first pause between attempts; it doubles
 PAUSE_MAX_S = 0.25
 
 

@@ -160,7 +160,7 @@ class Claim:
         self.key = b"%s%016x" % (prefix, self.id)
         self.version = 0  # of its key, which changes when another process takes the hold over
         self.blocks = open_blocks()
-        self.block = self.blocks[-1]  # its own
+        self.block = self.blocks[-1]  # the innermost block, which is that of this lease
         self.is_in_with = False  # its block is a ``with`` statement
         self.delays_stop = False
         self.is_replayed = False  # it shows a recorded token, and has no lease of its own yet
@@ -183,25 +183,22 @@ class Claim:
         service.claims[self] = None
 
     def remaining(self) -> float:
-        """See ``Lease``."""
         self._refresh()
         if self.ended.is_set():
             return 0.0
         return TRUSTED * self._ttl_s if self.is_replayed else max(0.0, self._time_left())
 
     def check(self) -> None:
-        """See ``Lease``."""
         self._refresh()
         if self.ended.is_set():
             raise LeaseLost(self.name, self.why_ended)
 
     @property
     def why_ended(self) -> str:
-        """For an error, after its end."""
+        """The reason why the lease has ended, for error messages."""
         return self._cause or "it was released"
 
     async def release(self) -> None:
-        """See ``Lease``."""
         try:
             await self.before_release()
         finally:
@@ -212,13 +209,13 @@ class Claim:
             await wait_for_all({done: None}, TIMEOUT_S)
 
     async def grant(self, timeout_s: float) -> None:
-        """Create it, and renew it from now on."""
+        """Create the lease, and renew it from now on."""
         await self._service.backend.grant(self.id, self._ttl_s, timeout=timeout_s)
         self._is_granted = True
         self._service.spawn(self._keep_alive(), "renewal of a lease")
 
     async def begin(self, token: int, version: int, timeout_s: float) -> None:
-        """It is first in the queue. Raises ``LeaseLost``.
+        """Begin to hold the lock, now that this caller is first in the queue. Raises ``LeaseLost``.
 
         That news may be old, and the lease may have expired since (Jepsen's report on etcd 3.4.3). So it counts only
         with a recent renewal.
@@ -309,7 +306,7 @@ class Claim:
             self._release.set()
 
     def on_stop(self) -> None:
-        """Its node or client stops."""
+        """React to the stop of the node or client."""
         self.lose("its node or client has stopped")
         self.abandon()
 
@@ -381,7 +378,7 @@ class Claim:
 
 @dataclass(eq=False, kw_only=True)
 class Service:
-    """What the locks and keys share during one run of a node, or one connection of a client.
+    """The state that all locks and keys of a running node, or of a connected client, share.
 
     ``name`` is shown as the holder of its locks. ``clock`` is monotonic, in seconds.
     """

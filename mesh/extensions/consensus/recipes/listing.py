@@ -1,4 +1,4 @@
-"""Reads a range of any size as it was at one revision."""
+"""Reads a range of keys page by page, as a consistent snapshot at one revision."""
 
 from __future__ import annotations
 

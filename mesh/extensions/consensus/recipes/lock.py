@@ -198,7 +198,7 @@ class Lock:
             if entry is None:
                 return False
             if is_shared and takeover.former_lease:
-                # That process may be cut off, and has to notice the loss before the next caller has the lock.
+                # That process may be partitioned, and has to notice the loss before the next caller has the lock.
                 claim.shared_until = service.clock() + self._ttl_s
             await _through_outages(service, claim, partial(claim.begin, claim.token, entry.modified, TIMEOUT_S))
         except LeaseLost:

@@ -1,4 +1,4 @@
-"""Continues the hold of a lock in another process, as when a durable task moves.
+"""Transfers a held lock to another process, as when a durable task moves to another node.
 
 The key of the holder is put again with a new lease. It keeps its place in the queue, and the former process can neither
 release it nor write with it. If the key has expired, the history shows whether another caller has asked for the lock.
@@ -15,7 +15,7 @@ from mesh.extensions.consensus.recipes.evictions import evict
 
 
 class Takeover:
-    """``put`` has the key of the hold with this ``token``, and the new lease. ``queue`` has all keys of the lock."""
+    """One transfer. ``put`` has the key of the holder with ``token``, and the new lease. ``queue`` spans the lock."""
 
     def __init__(self, backend: Backend, queue: Range, put: Put, token: int) -> None:
         self._backend = backend

@@ -1,4 +1,4 @@
-"""The stored form of names, keys and values."""
+"""Encodes the names, keys and values of locks and key-value stores for a ``Backend``."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def pack_value(value: Any) -> bytes:
 
 
 def encode_value(value: Any, wanted: Any = Any) -> bytes:
-    """The same, if ``decode_value`` makes an equal value of it: a key promises to return what was written."""
+    """Like ``pack_value``, but refuse a value that would not decode to an equal one."""
     raw = pack_value(value)
     if wanted is Any and type(value) in SCALARS:
         return raw

@@ -1,4 +1,4 @@
-"""Follows the changes of keys without a gap."""
+"""``kv.watch``: delivers each change of a range of keys once and in order, through a bounded buffer."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from mesh.extensions.consensus.recipes.lease import Service
 from mesh.extensions.consensus.recipes.values import decode_value
 
 BUFFER_BYTES_MAX = 4 << 20  # size of unread changes; beyond it, they wait in the history of the voters
-EVENT_BYTES = 256  # what a change counts beside its key and value
+EVENT_BYTES = 256  # the overhead of a change, beyond its key and value
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,6 @@ class Feed:
             raise error
 
     def stop(self) -> None:
-        """End the task."""
         self._task.cancel()
         self._on_end()
 

@@ -1,1 +1,1 @@
-"""The handles by which programs follow and steer a task."""
+"""The handles by which programs follow and control a task."""

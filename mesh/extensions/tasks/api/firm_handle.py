@@ -1,4 +1,4 @@
-"""``FirmHandle``: a task for readers that cannot take an end back, such as the clients of a gateway."""
+"""A task handle that shows only a committed end, for callers that cannot retract one, such as gateways."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class FirmHandle(TaskHandle):
 
     @classmethod
     async def of(cls, task: TaskHandle) -> FirmHandle:
-        """Take over what ``task`` has read. It must not be used afterwards."""
+        """Create a handle from what ``task`` has read. ``task`` must not be used afterwards."""
         firm = cls(task._tasks, task.id)
         # A history cannot undo an end that it has applied, so after a provisional one the journal is read again.
         if not task.known.is_provisional:

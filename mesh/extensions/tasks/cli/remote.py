@@ -1,4 +1,4 @@
-"""``gossamer task`` with ``--join``. A change is made once, and events continue, although a member fails."""
+"""Runs ``gossamer task --join`` as a client. If a member fails, changes still apply once, and events continue."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def _is_paused(row: dict[str, Any]) -> bool:
 
 
 def _without_children(rows: list[dict[str, Any]], filters: Filters) -> list[dict[str, Any]]:
-    """A parent retries the children that it needs. It may have handled the failure of any other one."""
+    """Leave out child tasks: a parent retries those that it needs, and may have handled the failure of the others."""
     ids = {row["id"] for row in rows}
     tops = [row for row in rows if row.get("parent") not in ids]
     if filters.name is not None:

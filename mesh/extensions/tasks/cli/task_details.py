@@ -145,7 +145,7 @@ def print_history(out: Output, task: dict[str, Any]) -> None:
 
 
 def _rows(timeline: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Times are local. The date is shown where it changes."""
+    """Format the timeline in local time. The date is shown where it changes."""
     day = None
     for each in timeline:
         time = ""

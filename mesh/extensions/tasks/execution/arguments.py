@@ -1,4 +1,4 @@
-"""The arguments of a task, which are the same in each run although defaults may change."""
+"""Decodes a task's arguments and records their defaults, so that a replay gets the same values after a deploy."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def _defaults_in(parameters: Parameters, given: bytes) -> dict[Keys, Any]:
 
 @cached
 def _constant_fields(cls: type) -> dict[str, Any]:
-    """Return the fields whose default no function makes. One that a class makes has that class, for its own fields."""
+    """Return the fields without a factory function. If the factory is a class, return it to look up its own fields."""
     factories = factories_of(cls)
     fields = {name: factories.get(name) for name in keys_of(cls).values() if name is not None}
     return {name: factory for name, factory in fields.items() if factory is None or isinstance(factory, type)}

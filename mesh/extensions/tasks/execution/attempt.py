@@ -1,4 +1,4 @@
-"""An attempt: one call of a task's function. Its operations begin in it, and end with it.
+"""Runs one attempt: a single call of a task's function, with the steps, sleeps and other operations that it makes.
 
 An *operation* is one call of the context, such as a step or a sleep. A *branch* is an asyncio task that makes such a
 call. An operation with a name passes through these stages:
@@ -72,7 +72,7 @@ class AttemptLeases(Protocol):
 
 
 class AttemptListener(Protocol):
-    """The run that makes an attempt."""
+    """The callbacks by which an attempt reports to its ``TaskRun``."""
 
     def on_suspended(self, attempt: RunningAttempt) -> None:
         """React to an attempt in which some operations wait, and none computes."""
@@ -109,8 +109,8 @@ class RunningAttempt:
         self._loop = asyncio.get_running_loop()
 
         # The function.
-        self.main: asyncio.Task[Any] | None = None  # has called the function
-        self.is_plain = False  # it runs in a thread
+        self.main: asyncio.Task[Any] | None = None  # the asyncio task that calls the function
+        self.is_plain = False  # the function is synchronous, and runs in a thread
         self.scheduler = Scheduler(status.id)
         self._scope = Scope(self.scheduler, "", listener=self)
         self._context = copy_context()
@@ -308,14 +308,14 @@ class RunningAttempt:
             await self.own.wait(lambda: not self.cleanup.running_steps(), self.own.grace_s)
             self.cleanup.warn_of_running_steps()
         # A ``once`` that is cut short is uncertain, so it gets time to finish.
-        spared = {task for operation, task in self.branches.items() if operation.is_in_once and self.why is None}
+        shielded = {task for operation, task in self.branches.items() if operation.is_in_once and self.why is None}
         # Nested operations share a branch, which is cancelled once. Unlike a set, a dict has a reproducible order.
         for task in dict.fromkeys(self.branches.values()):
-            if task not in spared:
+            if task not in shielded:
                 task.cancel()
-        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if spared else 0.0)
+        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if shielded else 0.0)
         for task in dict.fromkeys(self.branches.values()):
-            if task in spared:
+            if task in shielded:
                 task.cancel()
         await self.own.wait(lambda: not self.branches, UNWIND_S)
 
@@ -517,7 +517,7 @@ class RunningAttempt:
     def _end_operation(self, operation: Operation, scope: Token[object]) -> None:
         if operation.order is not None:
             operation.order.end(operation)
-        self.calls.leave_turnstile(operation)
+        self.calls.leave_sequencer(operation)
         if self.leases is not None and operation.name:
             self.leases.on_outcome(operation)
         del self.branches[operation]

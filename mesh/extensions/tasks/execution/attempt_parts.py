@@ -1,4 +1,4 @@
-"""What an attempt knows: its phase, the calls of its function, the state that it has recorded, and how it has ended.
+"""The state of a running attempt: its phase, its function's calls, what it has recorded, and how it has ended.
 
 None of these parts waits, or interrupts the function. ``attempt`` does both.
 """
@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Generic, TypeVar
 
 from mesh.extensions.agents.fingerprints import Fingerprint
-from mesh.extensions.tasks.execution.call_order import CallOrder, Ticket, Turnstile
+from mesh.extensions.tasks.execution.call_order import CallOrder, Sequencer, Ticket
 from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
 from mesh.extensions.tasks.execution.name_reuse import NameReuse
 from mesh.extensions.tasks.execution.names import OperationNames
@@ -36,24 +36,24 @@ class Phase(Enum):
     """
 
     RUNNING = auto()
-    """It may begin new work."""
+    """The function may begin new work."""
 
     REPLAYING = auto()
     """The task is canceled or overdue, so the function begins no new work. It is not interrupted yet, since it would
     miss the ``finally`` blocks that it has not reached again, or the result of a running ``once``."""
 
     CLEANING_UP = auto()
-    """It is interrupted, and the task ends with this attempt. Its ``finally`` and ``except`` blocks may run steps."""
+    """The function is interrupted, and the task ends. Its ``finally`` and ``except`` blocks may still run steps."""
 
     SKIPPING_CLEANUP = auto()
     """The cancel is forced. The function is interrupted, also amid its clean-up, and its calls are refused."""
 
     UNWINDING = auto()
-    """It is interrupted, and another attempt or owner continues the task. Its calls are refused, since a clean-up
-    would undo work that the next replay takes for done."""
+    """The function is interrupted, and another attempt or owner continues the task. Its calls are refused, since a
+    clean-up would undo work that the next replay considers done."""
 
     CLOSED = auto()
-    """It has ended, or its time after an interruption is over. Only a ``once`` that it has left open may finish."""
+    """The function has ended, or its time after an interruption is over. Only an open ``once`` may still finish."""
 
 
 class AttemptCalls:
@@ -81,27 +81,27 @@ class AttemptCalls:
 
         # The order of their outcomes.
         self.order = CallOrder(own.journal, own.add, scope)  # of the calls outside of steps
-        self.tickets: dict[Operation, Ticket] = {}  # of the outcomes that are in line at a turnstile
-        self._turnstile = self._new_turnstile()
-        self._inner_turnstile: Turnstile | None = None  # for operations inside steps
+        self.tickets: dict[Operation, Ticket] = {}  # for the outcomes that wait in a sequencer
+        self._sequencer = self._new_sequencer()
+        self._inner_sequencer: Sequencer | None = None  # for operations inside steps
 
-    def _new_turnstile(self) -> Turnstile:
-        return Turnstile(self._scheduler, (outcome.position for outcome in self._journal.status.outcomes.values()))
+    def _new_sequencer(self) -> Sequencer:
+        return Sequencer(self._scheduler, (outcome.position for outcome in self._journal.status.outcomes.values()))
 
-    def turnstile_of(self, operation: Operation) -> Turnstile:
+    def sequencer_of(self, operation: Operation) -> Sequencer:
         if operation.parent is None:
-            return self._turnstile
-        if self._inner_turnstile is None:
-            self._inner_turnstile = self._new_turnstile()
-        return self._inner_turnstile
+            return self._sequencer
+        if self._inner_sequencer is None:
+            self._inner_sequencer = self._new_sequencer()
+        return self._inner_sequencer
 
-    def join_turnstile(self, operation: Operation, outcome: Outcome) -> None:
-        self.tickets[operation] = self.turnstile_of(operation).join(outcome.position)
+    def join_sequencer(self, operation: Operation, outcome: Outcome) -> None:
+        self.tickets[operation] = self.sequencer_of(operation).join(outcome.position)
 
-    def leave_turnstile(self, operation: Operation) -> None:
+    def leave_sequencer(self, operation: Operation) -> None:
         ticket = self.tickets.pop(operation, None)
         if ticket is not None:
-            self.turnstile_of(operation).leave(ticket)
+            self.sequencer_of(operation).leave(ticket)
 
 
 class StateRecorder:

@@ -47,7 +47,7 @@ class Stopwatch:
 
 
 def log_plain_steps(stopwatches: Iterable[Stopwatch], seconds: float) -> None:
-    """Name the plain steps that ran while the loop stood still. Which of them held the interpreter lock is unknown."""
+    """Log the synchronous steps that ran while the loop was blocked. Which of them held the GIL is unknown."""
     steps = [f"{step!r:.200} of the task {watch.task_id}" for watch in stopwatches for step in watch.in_threads]
     if steps:
         log.warning(

@@ -40,7 +40,7 @@ def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Map
 
 
 def _bound_digest(function: Callable[..., Any]) -> bytes:
-    """A function without arguments may have them in its closure. Objects are left out, since they change."""
+    """Return a digest of a function's closure, which may hold its arguments. Objects change, and are left out."""
     bound = list(getattr(function, "__defaults__", None) or ())
     for cell in getattr(function, "__closure__", None) or ():
         with suppress(ValueError):  # the variable has no value yet

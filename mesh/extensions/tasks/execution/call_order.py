@@ -1,4 +1,4 @@
-"""Keeps the order between what a function does by itself and the outcomes that it sees.
+"""Makes the replay of concurrent code deterministic, by restoring the recorded order of calls and outcomes.
 
 A function may call B while A is open, as after ``asyncio.wait([a], timeout=1)`` has given up. On replay A's outcome
 is there at once, so the function would take the other branch. Therefore such calls are recorded, each with the last
@@ -33,8 +33,8 @@ POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
 IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
 AT_ONCE_MAX = 200  # outcomes in a row without a turn of the loop, so that a long replay does not block it
-BRANCHES_MAX = 1000  # whose last timer is remembered
-CLEANUP_TIMERS_MAX = 8  # of each of them
+BRANCHES_MAX = 1000  # the number of branches whose last timer is remembered
+CLEANUP_TIMERS_MAX = 8  # per branch
 PASSED_MIN_MS = 1000  # a shorter timer outside of calls is not worth an entry
 LOGGED_S = 60.0  # a longer wait is logged, since the task seems to hang meanwhile
 
@@ -199,7 +199,7 @@ class CallOrder:
         self.advance()
 
     def cancel(self, operation: OpenCall, at_ms: int) -> Cancelled:
-        """Record the pace so far, and return the entry for a call that the function cancels now."""
+        """Record the timers so far, and return the entry for a call that the function cancels now."""
         # With no other call open, no outcome can overtake the cancel on replay.
         after = None if self.has_one_call else self._last_outcome
         timers = self._cancelled_by.get(operation, tuple(self._just_fired))
@@ -290,7 +290,7 @@ class CallOrder:
         self._passed.clear()
 
     def advance(self) -> None:
-        """Fire that timer when the function is idle."""
+        """Fire the ``next_timer`` when the function is idle."""
         if (self.pace.is_replaying or self._passed.get(self._place())) and not self._is_advancing:
             self._is_advancing = True
             self.scope.scheduler.when_idle(self._advance)
@@ -433,7 +433,7 @@ def _verb_and_operation(name: str) -> tuple[str, str]:
 
 @dataclass(slots=True, order=True)
 class Ticket:
-    """A place in the line. ``turn`` is None until its holder is ready, and done when it has passed or left."""
+    """An outcome's entry in a ``Sequencer``. ``turn`` is None until it is ready, and done once it passed or left."""
 
     position: int
     turn: asyncio.Future[None] | None = field(default=None, compare=False)
@@ -447,8 +447,8 @@ class Ticket:
         return self.has_left or (self.turn is not None and self.turn.done())
 
 
-class Turnstile:
-    """Lets one outcome pass at a time, and the next when the function has reacted.
+class Sequencer:
+    """Delivers outcomes to the function one at a time, each after the function has reacted to the previous one.
 
     On replay all outcomes are there at once. A function that waits for the first of several must still see the one
     that came first. ``recorded`` has the positions of the outcomes that are in the journal already.

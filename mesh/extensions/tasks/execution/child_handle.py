@@ -1,4 +1,4 @@
-"""The handle that a parent has of its child."""
+"""The handle that ``ctx.submit`` returns for a child task, which behaves the same in each replay of the parent."""
 
 from __future__ import annotations
 

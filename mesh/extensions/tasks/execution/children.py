@@ -3,9 +3,9 @@
 The parent's journal names a child's id, with a majority, before the child exists. So every later owner means the same
 child, and can cancel it. The owner copies each child's end into that journal, whether the function waits for it or not.
 
-After a retry of the parent, a child that has no result is *stale*. It runs again only when the function waits for it.
+After a retry of the parent, a child that has no result is stale. It runs again only when the function waits for it.
 
-A child that no member has after a restore is *lost*. It may have run, so a parent that waits for it is held.
+A child that no member has after a restore is lost. It may have run, so a parent that waits for it is held.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ log = escaping_logger("gossamer.tasks")
 
 
 class EngineAccess(TaskAccess, Protocol):
-    """The members of ``Engine`` that this folder uses. They are documented there."""
+    """The attributes of ``Engine`` that this package uses. They are documented there."""
 
     @property
     def store(self) -> TaskStore: ...
@@ -101,7 +101,7 @@ class EngineAccess(TaskAccess, Protocol):
     ) -> TaskHandle: ...
     def task(self, id: str) -> TaskHandle: ...
     async def cancel_children(self, parent: Status, end: Ended) -> None: ...
-    def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool: ...
+    def are_partitioned(self, keepers: tuple[bytes, ...]) -> bool: ...
     def older_members(self) -> Sequence[str]: ...
 
 
@@ -226,8 +226,8 @@ class Children:
         """Return whether a try may begin now. If so, the child is counted as pending."""
         if self._own.journal.lacks_majority():
             return False
-        if earlier is not None and self.engine.are_cut_off(earlier.keepers):
-            # The earlier try may have succeeded behind the cut. The child would then run on both sides.
+        if earlier is not None and self.engine.are_partitioned(earlier.keepers):
+            # The earlier try may have succeeded across the partition. The child would then run on both sides.
             return False
         try:
             self.engine.admit(submission, id)
@@ -479,7 +479,7 @@ class Children:
             # A cancel that overtook the creation would find no task, and the child would run without its parent.
             await asyncio.wait(self._creating)
         if self._status.attached:
-            # A majority confirms this owner first. The parent may be running on the other side of a cut.
+            # A majority confirms this owner first. The parent may be running on the other side of a partition.
             await self._own.journal.write(None, decision=True)
             await self.engine.cancel_children(self._status, end)
 
@@ -515,7 +515,7 @@ async def cancel_children(engine: EngineAccess, context: Context, parent: Status
             # While a member is down, a child that was never created looks unreachable too. A wait for that one could
             # keep the parent open for ever.
             is_known_to_exist = child.is_created or handle.known.count > 0
-            if is_known_to_exist or engine.are_cut_off(child.started.keepers):
+            if is_known_to_exist or engine.are_partitioned(child.started.keepers):
                 raise
 
     async def cancel_remaining() -> None:
@@ -593,7 +593,7 @@ async def _relay_questions(own: Ownership, name: str, child: Status, source: Sou
 
 
 async def _relay_hold(own: Ownership, name: str, child: Status) -> None:
-    """A held task waits for a person too, who may only look at the root."""
+    """Show in the parent that a descendant is held, since an operator may only look at the root task."""
     held = child.id if child.call_records.hold else child.child_records.first_held
     if held != own.journal.status.child_records.held.get(name, ""):
         await own.write(ChildHeld(name, held))

@@ -32,7 +32,7 @@ log = escaping_logger("gossamer.tasks")
 
 
 class Interruptible(Protocol):
-    """The members of ``RunningAttempt`` that a clean-up uses. They are documented there."""
+    """The attributes of ``RunningAttempt`` that a clean-up uses. They are documented there."""
 
     own: Ownership
     main: asyncio.Task[Any] | None
@@ -51,7 +51,7 @@ class Interruptible(Protocol):
 
 
 class Cleanup:
-    """The clean-up of one attempt. A second attempt for it gets that of the ``first``."""
+    """The clean-up of one attempt. If that takes a second attempt, ``first`` is the clean-up of the first."""
 
     def __init__(self, attempt: Interruptible, first: Cleanup | None) -> None:
         # A cycle of references would keep each attempt in memory until the garbage collector runs.
@@ -96,12 +96,12 @@ class Cleanup:
 
     def on_new_work(self, operation: Operation) -> None:
         # In a clean-up it stays, so that the task's error can report that the replay fell short.
-        if not operation.is_cleanup and not operation.is_detour:
+        if not operation.is_cleanup and not operation.is_fast_forward:
             self.replay.unreached = ""
 
     def on_delivered(self, operation: Operation) -> None:
-        if self._status.is_spared(operation.name) and operation.parent is None:
-            self.replay.spared = operation.name
+        if self._status.is_shielded(operation.name) and operation.parent is None:
+            self.replay.shielded = operation.name
 
     def on_try_ended(self) -> None:
         """Continue a cancel or a failure that has waited for this step."""
@@ -113,7 +113,7 @@ class Cleanup:
     def on_progress(self) -> None:
         """Restart the timer that ends a replay for the clean-up, if this is one.
 
-        It takes a timer, since the function may have stood in code of its own, which the journal does not show.
+        A timer is needed, since the function may have been in code of its own, which the journal does not show.
         """
         if self._attempt.phase is Phase.REPLAYING:
             self._stop_timers()
@@ -144,7 +144,7 @@ class Cleanup:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
+        """Whether the task is canceled or overdue, and the replay has not reached the function's last position."""
         return self._attempt.phase is Phase.REPLAYING and bool(self.replay.unreached)
 
     @property
@@ -194,17 +194,17 @@ class Cleanup:
 
     # -- where an operation stops during the replay ------------------------------------------------------------------
 
-    def consider_detour(self, operation: Operation) -> None:
+    def consider_fast_forward(self, operation: Operation) -> None:
         """Let a new call pass ``before_work`` if a deploy has put it on the way: see ``position``."""
         attempt = self._attempt
         if attempt.phase is Phase.REPLAYING and self._status.call_records.last_waits:
-            operation.is_detour = attempt.calls.position.admit_detour(operation.name, operation.passable_as)
+            operation.is_fast_forward = attempt.calls.position.admit_fast_forward(operation.name, operation.passable_as)
             self.on_progress()
 
     async def before_work(self, operation: Operation) -> None:
         """Keep a branch from new work until it is interrupted."""
-        if self._attempt.phase is Phase.REPLAYING and not (operation.is_detour or operation.is_in_once):
-            self.replay.is_standing = True
+        if self._attempt.phase is Phase.REPLAYING and not (operation.is_fast_forward or operation.is_in_once):
+            self.replay.is_at_new_work = True
             self.on_progress()
             await self._loop.create_future()
 
@@ -212,16 +212,16 @@ class Cleanup:
         """Keep a branch from an outcome that came after the cancel."""
         if self._is_withheld(operation):
             calls = self._attempt.calls
-            # In line it would block the result of a spared ``once``.
-            calls.leave_turnstile(operation)
-            self.replay.is_standing = True
+            # In the sequencer it would block the result of a shielded ``once``.
+            calls.leave_sequencer(operation)
+            self.replay.is_at_new_work = True
             self.on_progress()
             await self._own.wait(lambda: not self._is_withheld(operation))
-            calls.join_turnstile(operation, outcome)
+            calls.join_sequencer(operation, outcome)
 
     async def stop_for_cancel(self, operation: Operation) -> None:
-        """Wait for the interruption, which comes at once unless it spares a call beside ``operation``."""
-        if operation.is_in_once or not (self._spares_once() or self._spares_step()):
+        """Wait for the interruption, which comes at once unless a call beside ``operation`` is shielded from it."""
+        if operation.is_in_once or not (self._shields_once() or self._shields_step()):
             self._attempt.interrupt("canceled")
         await self._loop.create_future()
 
@@ -235,14 +235,14 @@ class Cleanup:
             if self._status.is_in_saga and self.running_steps():
                 # A step that is cut short may have a request on its way, which the undos would overtake.
                 self._step_timer = self._loop.call_later(self._own.grace_s, self._end_grace_of_steps)
-        if self._spares_once() and self._status.is_in_saga:
+        if self._shields_once() and self._status.is_in_saga:
             # An undo must not overtake the effect. And if this is its last ``once``, the task completes.
             self._once_timer = self._loop.call_later(CLEANUP_MAX_S, attempt.interrupt, "canceled")
             self._warn_after(CLEANUP_S)
-        elif self._spares_once():
+        elif self._shields_once():
             self._once_timer = self._loop.call_later(self._own.grace_s, attempt.interrupt, "canceled")
             attempt.report_cancel()
-        elif self._spares_step():
+        elif self._shields_step():
             attempt.report_cancel()
         elif self.replay.unreached:
             # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
@@ -251,23 +251,23 @@ class Cleanup:
             attempt.interrupt("canceled")
 
     def _end_grace_of_steps(self) -> None:
-        is_waiting = self._spares_step()
+        is_waiting = self._shields_step()
         self._step_timer = None
         if is_waiting:
             self.warn_of_running_steps()
             self._end_replay()
 
     def _end_replay(self) -> None:
-        if self._spares_once() or self._spares_step():
+        if self._shields_once() or self._shields_step():
             # Its end restarts the timer.
             return
         is_replaying = any(
-            operation.name in self._status.outcomes or operation.is_held_back or operation.is_detour
+            operation.name in self._status.outcomes or operation.is_held_back or operation.is_fast_forward
             for operation in self._attempt.branches
             if not self._is_withheld(operation)
         )
         has_time = self._loop.time() < self.replay.deadline
-        if self.replay.is_standing and is_replaying and has_time:
+        if self.replay.is_at_new_work and is_replaying and has_time:
             # One branch has arrived, but another may not have entered its ``try`` yet.
             self.on_progress()
         else:
@@ -277,12 +277,12 @@ class Cleanup:
         attempt = self._attempt
         return attempt.why is None and self.replay.withholds(operation, self._status, attempt.calls.position)
 
-    def _spares_once(self) -> bool:
+    def _shields_once(self) -> bool:
         """Return whether a cancel waits for a ``once``. Without its result, the clean-up could not undo its effect."""
         calls = self._attempt.branches
         return self._attempt.why is None and any(call.has_run_once and not self._is_withheld(call) for call in calls)
 
-    def _spares_step(self) -> bool:
+    def _shields_step(self) -> bool:
         return self._step_timer is not None and self._attempt.why is None and bool(self.running_steps())
 
     def _skip(self) -> None:

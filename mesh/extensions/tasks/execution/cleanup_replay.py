@@ -1,12 +1,12 @@
-"""Decides where the function of a canceled task is interrupted, so that its clean-up runs whole.
+"""Decides where the function of a canceled task is interrupted, so that all of its clean-up runs.
 
-A new owner of such a task first replays the function up to where it stood, so that it is inside the same ``try``
+A new owner of such a task first replays the function up to its last position, so that it is inside the same ``try``
 blocks, and interrupts it there. The same holds for a task whose last attempt has timed out.
 
 The call in which a cancel arrives may be in a ``finally`` block already, which the cancel would then end. That is
-likely if the call handles an error, or if it follows a *spared* ``once``, which was running at the cancel and has
-returned its result. So a second attempt is interrupted earlier: before that error, or in that ``once``. If its clean-up
-comes to the same call, it continues from there.
+likely if the call handles an error, or follows a shielded ``once``: one that was running at the cancel and was allowed
+to finish. So a second attempt is interrupted earlier: before that error, or in that ``once``. If its clean-up comes to
+the same call, it continues from there.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from mesh.extensions.tasks.journal.status import Status
 
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long,
-STANDING_S = 0.1  # or for this long once a branch has come to new work
+NEW_WORK_S = 0.1  # or for this long once a branch has come to new work
 
 
 class CleanupReplay:
-    """Follows one attempt, which begins at the loop time ``now``. A second attempt gets that of the ``first``."""
+    """Tracks the replay of an attempt from the loop time ``now``. A second attempt is given the ``first``."""
 
     def __init__(self, status: Status, now: float, first: CleanupReplay | None) -> None:
         is_overdue = status.retry.overdue is not None
@@ -33,18 +33,18 @@ class CleanupReplay:
         self.interruption: Interruption = "timeout" if is_overdue else "canceled"  # which ends the replay
         # The last recorded operation, or "" once the function has called it again.
         self.unreached = "" if status.is_bare else status.operations.frontier
-        self.is_standing = False  # a branch has come to new work
+        self.is_at_new_work = False  # a branch has come to new work
 
         # What a second attempt needs to know of this one.
-        self.spared = ""  # a ``once`` whose result the function has got after a cancel
-        self.has_cut_handler = False  # one of ``_cut_calls`` was handling an error
-        self._cut_calls: set[str] = set()  # in which the cancel has arrived, and which may be in a ``finally`` block
+        self.shielded = ""  # a ``once`` whose result the function has got after a cancel
+        self.interrupted_handler = False  # one of ``_interrupted_calls`` was handling an error
+        self._interrupted_calls: set[str] = set()  # those that the cancel has hit, perhaps in a ``finally`` block
         self._before_error = ""  # the last call that was not handling an error
 
         # What this attempt knows of the first.
         self._is_second = first is not None
-        self.awaited_calls = set() if first is None else set(first._cut_calls)  # the clean-up begins with one of these
-        self._stop_at = first._before_error if first is not None and first.has_cut_handler else ""
+        self.awaited_calls = set() if first is None else set(first._interrupted_calls)  # one begins the clean-up
+        self._stop_at = first._before_error if first is not None and first.interrupted_handler else ""
 
     def on_call(self, operation: Operation, *, is_interrupted: bool) -> None:
         """Note that the function begins ``operation``."""
@@ -53,8 +53,8 @@ class CleanupReplay:
             self.unreached = ""
         if not name or operation.parent is not None:
             return
-        if self.spared and not operation.is_cleanup and not name.startswith(TIMER):
-            self._cut_calls.add(name)
+        if self.shielded and not operation.is_cleanup and not name.startswith(TIMER):
+            self._interrupted_calls.add(name)
         if not is_interrupted and not operation.handles_error:
             self._before_error = name
 
@@ -62,8 +62,8 @@ class CleanupReplay:
         """Note that the cancel arrives in these calls."""
         for operation in open_calls:
             if operation.handles_error and operation.parent is None and operation.name:
-                self._cut_calls.add(operation.name)
-                self.has_cut_handler = True
+                self._interrupted_calls.add(operation.name)
+                self.interrupted_handler = True
 
     @property
     def deadline(self) -> float:
@@ -73,9 +73,9 @@ class CleanupReplay:
 
     def patience_s(self, open_calls: Iterable[Operation], now: float) -> float:
         """Return how long to wait for the next call of the function before it is interrupted."""
-        if self.is_standing:
-            return STANDING_S
-        if self.unreached or any(operation.is_detour for operation in open_calls):
+        if self.is_at_new_work:
+            return NEW_WORK_S
+        if self.unreached or any(operation.is_fast_forward for operation in open_calls):
             return self.deadline - now
         return REPLAY_S
 
@@ -89,8 +89,8 @@ class CleanupReplay:
             return False
         if not status.is_withheld(name):
             return name == self._stop_at
-        is_spared = operation.is_in_once or (status.is_spared(name) and not self._is_second)
-        return not (is_spared or operation.is_detour or position.leads_past(name))
+        is_shielded = operation.is_in_once or (status.is_shielded(name) and not self._is_second)
+        return not (is_shielded or operation.is_fast_forward or position.leads_past(name))
 
     def admit(self, name: str, status: Status) -> bool:
         """Note a call of the interrupted function, and return whether the clean-up may make it."""
@@ -101,10 +101,10 @@ class CleanupReplay:
         return not is_early
 
     def needs_second(self, why: Interruption | None, status: Status) -> bool:
-        """Whether the function may have got past a clean-up: into ``finally``, or with a spared ``once`` to its end."""
+        """Whether a clean-up may have been missed: by entering ``finally``, or returning after a shielded ``once``."""
         if self._is_second or status.request.is_forced:
             return False
         if why is None:
             # A function with undos needs no ``except`` to be undone, so its return stands.
-            return bool(self.spared) and not status.has_undos
-        return why == "canceled" and bool(self._cut_calls)
+            return bool(self.shielded) and not status.has_undos
+        return why == "canceled" and bool(self._interrupted_calls)

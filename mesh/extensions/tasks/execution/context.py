@@ -391,7 +391,7 @@ class TaskContext(BaseTaskContext, Steps):
         """Allow the task to be paused or moved to another node here. Each step, checkpoint and wait also does that."""
 
         async def work(operation: Operation) -> None:
-            # The replay of a canceled task must get to where the task stood, or it would miss ``finally`` blocks.
+            # The replay of a canceled task must reach its last position, or it would miss ``finally`` blocks.
             if not self._attempt.cleanup.is_catching_up:
                 await self._attempt.safe_point(operation)
 

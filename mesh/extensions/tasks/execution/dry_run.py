@@ -43,7 +43,7 @@ from mesh.extensions.tasks.journal.submission import Submission
 from mesh.transport.tasks import start_later
 
 POLL_S = 0.02
-IDLE_POLLS = 3  # a replay is over when all its branches have stood for this many in a row
+IDLE_POLLS = 3  # a replay is over when all its branches were idle for this many polls in a row
 REPLAY_S = 30.0  # the limit of one replay
 ADDED_MAX = 32  # steps that a replay passes; a loop may have new ones without end
 Load: TypeAlias = Callable[[Raw], Awaitable[bytes]]
@@ -60,11 +60,11 @@ FITS = Verdict("fits")
 
 
 class _Passed(Exception):
-    """Ends a step that a dry run passes."""
+    """Raised to end a new step that a dry run skips."""
 
 
 class _UnknownResult:
-    """A stand-in for the result of a passed step. A decision by it raises, and an argument with it differs."""
+    """A placeholder for the result of a skipped step. Branching on it raises, and as an argument it never matches."""
 
     def __bool__(self) -> NoReturn:
         raise TypeError("the result of an added step is not known")
@@ -127,7 +127,7 @@ class _DryAttempt(RunningAttempt):
     def __init__(self, own: DryOwnership, function: TaskFunction, node: DryNode) -> None:
         super().__init__(own, None, None, retries=0, code=function.code, new_leases=new_leases)
         self._node = node
-        self._standing: dict[Operation, None] = {}  # the operations that would be new work
+        self._new_work: dict[Operation, None] = {}  # the operations that would be new work
         self._is_too_slow = False
         self._passed: list[Operation] = []
 
@@ -151,7 +151,7 @@ class _DryAttempt(RunningAttempt):
             await self._stand(operation)
 
     async def _stand(self, operation: Operation) -> NoReturn:
-        self._standing[operation] = None
+        self._new_work[operation] = None
         is_enclosing = any(operation.name in call.steps for call in self.calls.replay_check.missing())
         if is_enclosing or operation.name in self.status.operations.failed_tries:
             operation.passable_as = None
@@ -166,11 +166,11 @@ class _DryAttempt(RunningAttempt):
     def _pass_added_step(self) -> bool:
         """Let the function continue behind a new step, if only that can lead to the recorded calls."""
         check = self.calls.replay_check
-        steps = [operation for operation in self._standing if operation.passable_as == "step"]
-        is_decided = check.differences or any(map(check.is_new, self._standing))
+        steps = [operation for operation in self._new_work if operation.passable_as == "step"]
+        is_decided = check.differences or any(map(check.is_new, self._new_work))
         if not steps or not check.missing() or is_decided or len(self._passed) >= ADDED_MAX:
             return False
-        del self._standing[steps[0]]
+        del self._new_work[steps[0]]
         self._passed.append(steps[0])
         self.own.notify()
         return True
@@ -188,10 +188,10 @@ class _DryAttempt(RunningAttempt):
         self.interrupt("fenced")
 
     def _is_idle(self) -> bool:
-        if any(operation not in self._standing for operation in self.branches):
+        if any(operation not in self._new_work for operation in self.branches):
             return False
         if self.cleanup.replay.unreached or self.calls.replay_check.missing():
-            return bool(self._standing) and not (self.has_own_work and self.calls.replay_check.missing())
+            return bool(self._new_work) and not (self.has_own_work and self.calls.replay_check.missing())
         return True
 
     def verdict(self) -> Verdict:
@@ -199,7 +199,7 @@ class _DryAttempt(RunningAttempt):
         check = self.calls.replay_check
         if self._node.used:
             return Verdict("unknown", f"it uses `agent.node.{self._node.used}` outside of steps, which needs a node")
-        for operation in filter(check.is_new, self._standing):
+        for operation in filter(check.is_new, self._new_work):
             check.judge(operation)
         unknown = next((step for step in self._passed if step.result_type not in (None, type(None))), None)
         if unknown is not None and (check.differences or check.missing()):
@@ -222,7 +222,7 @@ class _DryAttempt(RunningAttempt):
         missing = check.missing()
         if not missing:
             return self._fits()
-        names = (repr(operation.name) for operation in self._standing if operation.name[:1] not in ("", TIMER))
+        names = (repr(operation.name) for operation in self._new_work if operation.name[:1] not in ("", TIMER))
         return Verdict(
             "unknown",
             f"it comes to {next(names, 'new work'):.200} before {title_of(missing[0])}, which is recorded. It may be "
@@ -230,7 +230,7 @@ class _DryAttempt(RunningAttempt):
         )
 
     def _fits(self) -> Verdict:
-        behind = [step for step in self._standing if step.passable_as == "step" and self.calls.position.is_behind]
+        behind = [step for step in self._new_work if step.passable_as == "step" and self.calls.position.is_behind]
         names = ", ".join(f"{step.name!r:.80}" for step in (*self._passed, *behind))
         return Verdict("fits", names and f"it would run the step {names}, although it has passed that place")
 
@@ -268,7 +268,7 @@ class DryJournal(TaskJournal):
 
 
 class DryOwnership(Ownership):
-    """Always has a slot. It lacks what only new work needs."""
+    """A fake ``Ownership`` that always has a slot, and lacks what only new work needs."""
 
     def __init__(self, journal: TaskJournal) -> None:
         absent: Any = None

@@ -22,7 +22,7 @@ def cleanup_note(attempt: RunningAttempt) -> str:
         return f"its clean-up failed in {attempt.end.error.step!r:.200}"
     if attempt.end.error is not None:
         return f"its clean-up failed: {failures.describe(attempt.end.error).text}"
-    if attempt.cleanup.replay.unreached and attempt.cleanup.replay.is_standing:
+    if attempt.cleanup.replay.unreached and attempt.cleanup.replay.is_at_new_work:
         return "a part of its clean-up may not have run: a replay enters no unfinished step, and stopped before one"
     if attempt.cleanup.replay.unreached:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
@@ -41,8 +41,8 @@ def note_of_both(first: RunningAttempt, second: RunningAttempt) -> str:
     if second.end.error or second.end.is_out_of_time:
         return cleanup_note(second)
     if first.why is None:
-        return f"the `once` {first.cleanup.replay.spared!r:.200} has had its effect"
-    if first.cleanup.replay.has_cut_handler and second.cleanup.replay.awaited_calls:
+        return f"the `once` {first.cleanup.replay.shielded!r:.200} has had its effect"
+    if first.cleanup.replay.interrupted_handler and second.cleanup.replay.awaited_calls:
         return cleanup_note(first) or "it was interrupted while handling an error"
     return cleanup_note(first)
 
@@ -62,8 +62,8 @@ def interrupted_calls(attempt: RunningAttempt) -> str:
     """Describe what a cancel has interrupted or waited for. Returns "" if the function only waited."""
     status = attempt.status
     notes = []
-    if spared := shown_names(filter(status.is_spared, sorted(status.onces.begun))):
-        notes.append(f"the `once` {spared} completed during the cancel")
+    if shielded := shown_names(filter(status.is_shielded, sorted(status.onces.begun))):
+        notes.append(f"the `once` {shielded} completed during the cancel")
     unfinished = (name for name in attempt.end.interrupted if name not in attempt.end.cleanups)
     if names := shown_names(name for name in unfinished if name not in status.question_records.own):
         notes.append(f"the cancel arrived in the call {names}, and the code after it did not run")

@@ -1,7 +1,8 @@
-"""The locks of one attempt. Law: no new work in a block follows from a result that was recorded under another lease.
+"""Records and replays the distributed locks that a task's function takes. A block is the code that holds a lock.
 
-Each operation in the block of a lock is recorded with the lease. A block without operations records nothing, and is
-ordinary code. When a replay comes to a recorded block, it gets the same token:
+Invariant: no new work in a block follows from a result that was recorded under another lease. So each operation in a
+block is recorded with the lease. A block without operations records nothing, and is ordinary code. When a replay comes
+to a recorded block, it gets the same fencing token:
 
 - If the block was open, it takes the lease over.
 - If the block had ended, it passes through without the lock, and repeats no write with ``if_held``. It needs the lease
@@ -10,7 +11,7 @@ ordinary code. When a replay comes to a recorded block, it gets the same token:
   operation in the block raises ``LeaseLost``.
 
 A block that another error ends keeps its lock for the next attempt, but a failed task frees it. If the block has
-results and another caller has had the lock, a retry holds the task. Only a person may waive the law, or repeat a
+results and another caller has had the lock, a retry holds the task. Only a person may waive this rule, or repeat a
 finished step: see ``rewind``. A block without results begins anew under a new lease.
 """
 
@@ -136,7 +137,7 @@ class Leases:
         return claim
 
     async def _give_number(self, request: Request) -> None:
-        """Branches that start together may run in any order, so their calls count in the order of their creation."""
+        """Number a request. Branches that start together may run in any order, so the order of creation counts."""
         self._requests.append(request)
         try:
             await asyncio.sleep(0)
@@ -313,7 +314,7 @@ class Leases:
                 # An accepted result belongs to the new lease, which may be lost in its turn.
                 self._record(hold, operation)
             elif has_result and token is not None and token != hold.claim.token:
-                # A deploy or a timeout can change the numbers of blocks. The law does not depend on them.
+                # A deploy or a timeout can change the numbers of blocks. The invariant does not depend on them.
                 hold.stale_tokens.add(token)
             self._show_loss(hold)
 
@@ -404,7 +405,7 @@ class Leases:
         hold.keeping = _start(release())
 
     async def _release_kept(self) -> None:
-        """The function continues, so it has caught the errors."""
+        """Release the locks that were kept after an error: the function continues, so it has caught that error."""
         for hold in self._kept:
             hold.decided.set()
         releases = [hold.keeping for hold in self._kept if hold.keeping is not None]
@@ -455,7 +456,7 @@ class Leases:
         return self._with_choices(error, verdict, lost) if isinstance(verdict, Ended) else verdict
 
     def _with_choices(self, error: BaseException, end: Ended, lost: set[int]) -> Ended:
-        """A failed task keeps no lock. So its error reports how it continues after another holder."""
+        """Add to the error how the task can continue after another holder, since a failed task keeps no lock."""
         status = self._attempt.status
         chain = {id(link) for link in failures.chain(error)}
         tokens = lost | {
@@ -503,7 +504,7 @@ def _start(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
 class LockMisses:
     """Replays ``LockTimeout``, so that a function which has found a lock taken stays on that path.
 
-    A *miss* is recorded only when an operation follows it, and as a count, so a loop that polls fills no journal.
+    A miss is recorded only when an operation follows it, and as a count, so a loop that polls fills no journal.
     ``step`` and ``number`` are as in ``Leased``.
     """
 

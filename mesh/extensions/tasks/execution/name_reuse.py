@@ -1,4 +1,4 @@
-"""Notices a name that is used again after a checkpoint, if the task restarted between the two uses.
+"""Detects a step name that is reused after a checkpoint, even if the task restarted between the two uses.
 
 A function that continues from a checkpoint rightly calls the steps before its loop again, so the name alone proves
 nothing. A call is taken for a second use if the function has read ``ctx.restored``, and passes other arguments.

@@ -81,7 +81,7 @@ class RecordedSleeps:
 class OperationNames:
     """The names that one attempt has used. Operations are found by name, so each is used once.
 
-    A *wait* is a sleep without a name, or a wait for a child. It is named by a prefix and a count.
+    A wait is a sleep without a name, or a wait for a child. It is named by a prefix and a count.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Questions, sleeps, samples and checkpoints of a task: what each one records, and what it returns on replay."""
+"""Implements ``ctx.ask``, ``sleep``, ``now``, ``uuid`` and ``checkpoint``: what each records, and how it replays."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from mesh.extensions.tasks.journal.status import Outcome
 from mesh.extensions.tasks.journal.submission import encoded
 from mesh.messaging.content.part import is_parts
 
-QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
+QUESTION_CHARS_MAX = 16_000  # a longer question with a name is truncated
 REFUSAL_CHARS_MAX = 1000  # length of the reason why an answer or a given result was refused
 CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
@@ -214,7 +214,7 @@ async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, p
     operation.passable_as = "sleep"
 
     async def perform() -> Outcome:
-        if operation.is_detour:
+        if operation.is_fast_forward:
             return Outcome(attempt.status.count + 1, TimerFired(name))
         timer = None if is_repeated else attempt.status.timers.sleeps.get(operation.name)
         ends = loop.time() + seconds
@@ -282,7 +282,7 @@ async def _resume_wait(
         # Whatever the clocks show, no more than the whole duration can be left.
         latest = loop.time() + duration_ms / 1000
         began_ms = until_ms - duration_ms
-        if attempt.own.clock.is_doubted:
+        if attempt.own.clock.may_be_wrong:
             # Only a majority can correct that clock, and late is better than early.
             await attempt.wait(operation, lambda: not journal.lacks_majority(), duration_ms / 1000)
 

@@ -45,10 +45,10 @@ async def replay_or_perform(
         await _hold_back(attempt, operation, operation.order.wait_for_cancel(cancelled))
         await attempt.write(operation, Cleared(operation.name, "cancel"))
     # After a refused answer the operation still has that ticket, which would block all later outcomes.
-    attempt.calls.leave_turnstile(operation)
+    attempt.calls.leave_sequencer(operation)
     is_new = is_repeated or operation.name not in attempt.status.outcomes
     if is_new:
-        attempt.cleanup.consider_detour(operation)
+        attempt.cleanup.consider_fast_forward(operation)
         await attempt.safe_point(operation)
         await _admit_new_call(attempt, operation)
         if attempt.leases is not None:
@@ -58,7 +58,7 @@ async def replay_or_perform(
         outcome = await perform()
     else:
         outcome = attempt.status.outcomes[operation.name]
-    attempt.calls.join_turnstile(operation, outcome)
+    attempt.calls.join_sequencer(operation, outcome)
     if is_new and attempt.is_held_by_pause(operation):
         # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
         operation.was_paused = True
@@ -116,7 +116,7 @@ async def _wait_for_branches(attempt: RunningAttempt, operation: Operation) -> N
 async def deliver(attempt: RunningAttempt, operation: Operation, outcome: Outcome) -> None:
     """Return when the function may see ``outcome``.
 
-    It has to follow the same calls (``CallOrder``), timers (``Pace``) and outcomes (``Turnstile``) in every run.
+    It has to follow the same calls (``CallOrder``), timers (``Pace``) and outcomes (``Sequencer``) in every run.
     """
     order = operation.order
     assert order is not None
@@ -124,12 +124,12 @@ async def deliver(attempt: RunningAttempt, operation: Operation, outcome: Outcom
         await _hold_back(attempt, operation, order.wait(outcome.position))
     if order.pace.is_replaying:
         await _hold_back(attempt, operation, _let_timers_fire(attempt, operation, order))
-    # The slot comes first, since branches that waited for it behind the turnstile could overtake each other.
+    # The slot comes first, since branches that waited for it behind the sequencer could overtake each other.
     await attempt.resume(operation)
     attempt.state.unpause()
     branch = None if attempt.is_plain else asyncio.current_task()
     is_alone = operation.parent is None and order.has_one_call
-    await attempt.calls.turnstile_of(operation).enter(attempt.calls.tickets[operation], branch, is_alone=is_alone)
+    await attempt.calls.sequencer_of(operation).enter(attempt.calls.tickets[operation], branch, is_alone=is_alone)
     if attempt.why is not None:
         await attempt.let_cancel_arrive(operation)
     else:
@@ -142,7 +142,7 @@ async def deliver(attempt: RunningAttempt, operation: Operation, outcome: Outcom
 async def _let_timers_fire(attempt: RunningAttempt, operation: Operation, order: CallOrder) -> None:
     while True:
         # The function may start or cancel timers after each earlier outcome.
-        await attempt.calls.turnstile_of(operation).reach_front(attempt.calls.tickets[operation])
+        await attempt.calls.sequencer_of(operation).reach_front(attempt.calls.tickets[operation])
         if order.next_timer() is None:
             return
         order.advance()
@@ -172,7 +172,7 @@ async def on_own_cancel(attempt: RunningAttempt, operation: Operation, error: as
     order = operation.order
     assert order is not None
     has_held_outcome = operation.is_held_back and operation in attempt.calls.tickets
-    attempt.calls.leave_turnstile(operation)
+    attempt.calls.leave_sequencer(operation)
     if has_held_outcome and operation.is_abandoned:
         # A recorded cancel would override the outcome, which the next try of the step has to get.
         return
@@ -213,7 +213,7 @@ async def _record_cancel(
         await attempt.resume(operation)
     finally:
         # The outcomes that waited for this cancel must not overtake the function's reaction to it.
-        attempt.calls.turnstile_of(operation).react(branch)
+        attempt.calls.sequencer_of(operation).react(branch)
         order.pass_cancel(operation.name)
 
 

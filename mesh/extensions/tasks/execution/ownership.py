@@ -1,4 +1,4 @@
-"""What a node holds while it owns a task: the journal, at most one slot, and threads that outlived their calls."""
+"""The resources of a node that runs a task: its journal, a concurrency slot, and threads that outlived their calls."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ class FunctionClock:
 
 
 class Pace:
-    """Replays ``recorded`` for one run of the function of ``step``, and continues it.
+    """Records and replays the timers of one run of the function of ``step``, beginning with those in ``recorded``.
 
     ``has_ended`` returns whether an operation has an outcome or a cancel on record. A retry clears some of these.
     """
@@ -290,5 +290,5 @@ def _is_same(start: TimerStart, fired: FiredTimer) -> bool:
 
 
 def is_same_delay(delay_ms: int, recorded_ms: int) -> bool:
-    """``asyncio.timeout`` passes a deadline, so its delay is short by the time since it has read the clock."""
+    """Compare with a tolerance: ``asyncio.timeout`` passes a deadline, which shortens its delay slightly."""
     return abs(delay_ms - recorded_ms) <= min(1 + delay_ms // 50, NEAR_MS // 4)

@@ -1,6 +1,6 @@
-"""Records that a task only waits, so that a stop of its node need not hand it over.
+"""Parks a task that only waits: records that it needs no node, so that a shutdown need not hand it over.
 
-A *parked* task stays in the memory of its owner. If that node stops, no other one replays the task until another entry
+A parked task stays in the memory of its owner. If that node stops, no other one replays the task until another entry
 is written, such as an answer, or its next deadline is near. So nothing else may be able to wake its function.
 """
 

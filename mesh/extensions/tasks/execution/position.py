@@ -1,8 +1,8 @@
-"""How far a replay has come in the journal, and so whether the task had passed the place where its function is.
+"""Tracks how far a replay has come in the journal, and so whether the task had already passed the current call.
 
 A task that only waits is not replayed at a deploy, so its cancel may be the first run of the new code. If that run
 stopped at an added step, it would not enter the ``try`` blocks around the wait, and their clean-up would be lost. So it
-makes a *detour*: it runs such steps and passes sleeps, but begins no ``once``, child or other wait.
+fast-forwards to the wait: it runs such steps and skips sleeps, but begins no ``once``, child or other wait.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Passable: TypeAlias = Literal["step", "sample", "sleep", "undo"]
 
 
 class ReplayPosition:
-    """Follows one attempt, whose code has the fingerprint ``code``."""
+    """The replay position of one attempt, whose code has the fingerprint ``code``."""
 
     def __init__(self, status: Status, code: bytes) -> None:
         records = status.call_records
@@ -31,7 +31,7 @@ class ReplayPosition:
             name for name in waits if name not in status.outcomes and name not in status.operations.cancelled
         }
 
-        # The waits at which a detour ends, and the outcomes on the way there, in their order.
+        # The waits at which fast-forwarding ends, and the outcomes on the way there, in their order.
         self._goals = records.last_waits if records.waiting_code != code else frozenset()
         self._goals_left = set(self._goals)
         self._positions = {
@@ -68,15 +68,15 @@ class ReplayPosition:
         self._uncalled.clear()
 
     def leads_past(self, operation: str) -> bool:
-        """Return whether a detour still has to reach a wait, and ``operation`` is none of those."""
+        """Return whether fast-forwarding still has to reach a wait, and ``operation`` is none of those."""
         return bool(self._goals_left) and operation not in self._goals
 
-    def admit_detour(self, operation: str, kind: Passable | None) -> bool:
+    def admit_fast_forward(self, operation: str, kind: Passable | None) -> bool:
         """Return whether the new ``operation`` may be performed although the task is canceled."""
         if kind is None or not self.leads_past(operation):
             return False
         if kind != "sleep":
-            # Behind the last outcome, the deploy may have removed the wait. Only a refund is worth that risk.
+            # After the last outcome, the deploy may have removed the wait. Only undoing an effect is worth that risk.
             return bool(self._ahead) or self._has_effects
         if not self._ahead:
             # This may be the wait itself with another duration, and the work behind it must not run.

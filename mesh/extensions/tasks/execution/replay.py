@@ -1,6 +1,6 @@
-"""The decisions of one attempt: when the task is suspended, and what its end means.
+"""Tracks the operations and errors of an attempt, to decide when the task is suspended and what a retry repeats.
 
-The shell in ``attempt`` reports what the function does, and carries out what follows.
+This module does no I/O. ``attempt`` reports what the function does, and carries out the decisions.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Operation:
     call: CallDigested | None = None  # its arguments, if a replay compares them
     passable_as: Passable | None = None  # see ``position``
     result_type: Any = Any  # of a step
-    is_detour: bool = False  # it is performed although the task is canceled
+    is_fast_forward: bool = False  # it is performed although the task is canceled
     awaits_branches: bool = False  # it waits for other branches to repeat their recorded calls
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
@@ -160,7 +160,7 @@ class Errors:
     """What operations have raised in one attempt, so that its end can be traced to them.
 
     A failure or a cancel stays in the journal if the function may have acted on it: with another outcome, a replay
-    would take the other path as well. It is *unused* if nothing recorded follows from it, and can then be cleared.
+    would take the other path as well. It is unused if nothing recorded follows from it, and can then be cleared.
     """
 
     def __init__(self, status: Status) -> None:

@@ -1,4 +1,4 @@
-"""Compares the calls of a replay with the recorded ones, and decides whether the task is held.
+"""Detects non-determinism: compares a replay's calls with the recorded ones, and holds (stops) a task that differs.
 
 A task is held in seven cases:
 

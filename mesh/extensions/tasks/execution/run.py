@@ -655,7 +655,7 @@ class TaskRun:
 
     def on_keeper_down(self) -> None:
         """Confirm this owner after a member has fallen silent."""
-        # That member may be a keeper that continues the journal alone behind a cut. Its provisional lines rank below
+        # That member may be a keeper that continues the journal alone in a partition. Its provisional lines rank below
         # any later line of a majority, so one such line keeps them from displacing this owner amid a long step.
         if self.attempt is not None and self.own.has_slot and not self._journal.lacks_majority():
             self._journal.write(None)

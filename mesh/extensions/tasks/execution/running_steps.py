@@ -1,4 +1,4 @@
-"""What a task is doing now. Only its owner knows, since the start of a step has no entry in the journal."""
+"""Reports the running steps for ``task show``. Only the owner knows them, since a step's start is not journaled."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Owns the timers of asyncio that a task's function starts, and knows when the function has nothing left to run.
+"""Intercepts the asyncio timers that a task's function starts, and detects when the function is idle.
 
-A *scope* is one run of a function: an attempt of the task outside of steps, or one try of a step.
+A scope is one run of a function: an attempt of the task outside of steps, or one try of a step.
 
 A loop of its own would show all that, but the function could then use no connection, lock or future of the program. So
 it stays on the program's loop, whose public methods are wrapped. A wrapper passes each call on unchanged, unless the
@@ -30,7 +30,7 @@ SWEEP_MIN = 16  # cancelled timers are removed when there are this many timers, 
 
 
 class Observer(Protocol):
-    """The value of ``OBSERVER``."""
+    """Receives the intercepted loop calls of the code in whose context it is set as ``OBSERVER``."""
 
     def on_timer(
         self, when: float, delay: float, callback: Callable[..., object], arguments: Any, context: Context | None
@@ -145,7 +145,7 @@ class Scheduler:
             self._start_probe()
 
     async def idle(self) -> None:
-        """Wait for that moment."""
+        """Wait until the function has reacted to all that has happened so far."""
         is_idle = asyncio.Event()
         self.when_idle(is_idle.set)
         await is_idle.wait()

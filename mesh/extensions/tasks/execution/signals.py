@@ -143,7 +143,7 @@ class Receive:
             reason = f"the signal {self._name!r} was dropped: {wrong}"[:REFUSAL_CHARS_MAX]
             log.warning("in the task %s, %s", attempt.status.id, reason)
             entry = SignalDropped(signal.id, self._name, reason, attempt.own.wall_ms())
-        # Without a majority, an owner on each side of a cut could give the signal to another call.
+        # Without a majority, an owner on each side of a partition could give the signal to another call.
         await attempt.write(operation, entry, decision=True)
 
     async def _wait(self) -> bool:

@@ -1,4 +1,4 @@
-"""Runs one try of a step in a process of its own, which can be killed, and whose crash spares the node.
+"""Runs one try of a step in a subprocess, which can be killed, and whose crash does not affect the node.
 
 The process is a new interpreter, since a fork would inherit the locks of the node's threads and the program's
 connections. cloudpickle sends the functions of a script by value, so the script does not run a second time.

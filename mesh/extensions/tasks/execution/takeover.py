@@ -1,7 +1,7 @@
-"""When a node waits before it takes a task over from an owner that was lost.
+"""Delays the takeover of a task if its owner may only be blocked, or if the task may be crashing its owners.
 
-It waits before it writes its start. So the former owner is not fenced yet, and a death of this node does not count
-against the task.
+The new node waits before it records its start. So the former owner is not fenced yet, and a crash of the new node does
+not count against the task.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def is_suspect(status: Status, cause: str) -> bool:
 
 
 class Quarantine:
-    """Lets the suspects on a node run one at a time, each until it makes progress or waits.
+    """Runs the tasks that are suspected of crashing nodes one at a time, each until it makes progress or waits.
 
     A task that kills its node moves on together with those that ran beside it. Otherwise all would fail with it.
     """

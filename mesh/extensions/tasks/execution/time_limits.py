@@ -1,4 +1,4 @@
-"""The time limits of one attempt of a task: in all, and without progress."""
+"""Enforces the two time limits of an attempt: ``timeout`` for the total, and ``stalled`` for time without progress."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def _last_bytes(parts: Iterable[str]) -> str:
     if len(raw) <= BYTES_MAX:
         return raw.decode()
     tail_bytes = BYTES_MAX - len(ELLIPSIS.encode())
-    # The cut may fall inside a character.
+    # The truncation may split a character.
     return ELLIPSIS + raw[-tail_bytes:].decode(errors="ignore")
 
 

@@ -68,7 +68,7 @@ async def record_undo(
 
 
 async def _wait_for_upgrade(attempt: RunningAttempt, operation: Operation, children: Children) -> None:
-    """A member of an earlier release would skip the entry, and end the task without its undos."""
+    """Wait until no member runs an earlier release, which would skip the entry and end the task without its undos."""
     engine = children.engine
     if names := engine.older_members():
         obstacle = f"`ctx.undo` waits for members of an earlier release: upgrade or retire {', '.join(names):.500}"

@@ -1,1 +1,1 @@
-"""What is recorded of a task, and the status that follows from it."""
+"""The journal of a task: its entries (an event log), and the status that is computed from them."""

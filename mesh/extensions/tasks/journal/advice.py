@@ -1,4 +1,4 @@
-"""What a person should know of a task that has failed or was canceled, beyond its error."""
+"""Builds the advice in the error of a failed or canceled task: what may be half done, and how to continue."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class CallRecords:
         return len(self._codes) > 2 and not self.has_deploy  # one text and its tree are two
 
     def identify(self, text: bytes, tree: bytes = b"") -> bytes:
-        """Return the one name of all fingerprints that share ``text`` or ``tree``, which is called ``code`` here."""
+        """Return the canonical fingerprint (``code``) of all versions with the same ``text`` or ``tree``."""
         return self._codes.get(text) or self._codes.get(tree) or text
 
     def start(self, text: bytes, tree: bytes) -> None:

@@ -37,7 +37,7 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 # - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
 # - "outcomes": it is a list with errors among its items.
 Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked", "outcomes"]
-# A task "in saga" is below one with undos, which wait for its effects. An "undo" is such a task itself.
+# A task is "in saga" if an ancestor has undos, which wait for its effects. It is an "undo" if it is one of those.
 Role: TypeAlias = Literal["", "in saga", "undo"]
 CallKind: TypeAlias = Literal["once", "question", "child"]
 # The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.
@@ -500,7 +500,7 @@ class FiredTimer(NamedTuple):
 
     at_ms: int
     delay_ms: int | None = None  # entries of format 3 have only the time
-    # Of the first timer with the same deadline. No time passes on replay, so all that share it get this delay there.
+    # The delay of the first timer with the same deadline. No time passes on replay, so they all get this delay.
     first_delay_ms: int = 0
     outcome_ms: int = 0  # the time of the last outcome before it started
     call_ms: int = 0  # the time of the last call before it fired
@@ -601,19 +601,19 @@ class Overdue(JournalEntry, frozen=True, tag="overdue"):
 
 
 class Busy(JournalEntry, frozen=True, tag="busy"):
-    """Whether steps run beside the open questions and timers."""
+    """Records whether steps are running while questions or timers are open."""
 
     is_busy: bool
 
 
 class BackingOff(JournalEntry, frozen=True, tag="backoff"):
-    """Whether a step pauses before its next try, or a ``once`` waits for a majority, and no other step runs."""
+    """Records whether the task only waits: a step for its next try, or a ``once`` for a majority."""
 
     is_backing_off: bool
 
 
 class Queued(JournalEntry, frozen=True, tag="queued"):
-    """Whether the task could continue, and waits for a slot of its owner."""
+    """Records whether the task could continue, but waits for a slot on its owner."""
 
     is_queued: bool
 

@@ -118,7 +118,7 @@ def chain(error: BaseException) -> list[BaseException]:
 
 
 def describe(error: BaseException) -> Failure:
-    """Return the record of ``error``. Long texts and collections in it are cut so that it fits. Never raises."""
+    """Return the record of ``error``. Long texts and collections are truncated so that it fits. Never raises."""
     text = _storable_summary(error)
     details_bytes_max = FAILURE_BYTES_MAX - len(text.encode()) - HEADER_BYTES
     for limits in _LIMITS:
@@ -132,15 +132,15 @@ def describe(error: BaseException) -> Failure:
 
 
 def _storable_summary(error: BaseException) -> str:
-    # One character more than the limit, so that ``_cut`` marks a longer text.
+    # One character more than the limit, so that ``_truncate`` marks a longer text.
     text = summary(error)[: TEXT_CHARS_MAX + 1]
     # MessagePack refuses lone surrogates.
     text = text.encode(errors="backslashreplace").decode()
-    text = _cut(text, TEXT_CHARS_MAX)
+    text = _truncate(text, TEXT_CHARS_MAX)
     return text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
 
 
-def _cut(text: str, chars: int) -> str:
+def _truncate(text: str, chars: int) -> str:
     return text if len(text) <= chars else text[: chars - 1] + CUT
 
 
@@ -211,7 +211,7 @@ class _Recorder:
         if isinstance(error, AttributeError):
             # Python attaches the object that lacked the attribute, which may be any object of the program.
             attributes.pop("obj", None)
-        if record.args != [_cut(message, self._limits.chars)]:
+        if record.args != [_truncate(message, self._limits.chars)]:
             record.message = self.value(message, depth)
         if self._limits.items:
             record.attributes = {name: self.value(value, depth + 1) for name, value in attributes.items()}
@@ -289,7 +289,7 @@ class _Recorder:
         return self._outline(value, depth, with_attributes=True)
 
     def _text(self, text: str) -> Any:
-        text = _cut(text, self._limits.chars)
+        text = _truncate(text, self._limits.chars)
         self._spend(len(text))
         raw = text.encode(errors="surrogatepass")
         has_surrogates = raw != text.encode(errors="ignore")
@@ -469,7 +469,7 @@ class _Builder:
         if len(own_classes) == 1:
             with suppress(Exception):
                 of_own_class = _instance(own_classes[0], args, attributes, message)
-                # Its ``__str__`` may need something that was not recorded. A message that was cut cannot be compared.
+                # Its ``__str__`` may need something that was not recorded. A truncated message cannot be compared.
                 if str(of_own_class) == message or message.endswith(CUT):
                     return of_own_class
         for bases in _choices_of_bases(found):

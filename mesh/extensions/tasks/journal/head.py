@@ -1,4 +1,4 @@
-"""The states of a task, and the summary that keepers store beside its journal."""
+"""The states of a task, and its head: the summary that keepers store beside the journal for lists and scheduling."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ ERRORS = (("aiohttp", "ClientResponseError", "multidict"), ("urllib.error", "HTT
 
 
 class Response(msgspec.Struct, array_like=True):
-    """``body`` is compressed. It is None if it was not read or is too large, since a part could mislead a replay."""
+    """A recorded response. ``body`` is compressed, or None if unread or too large: a part could mislead a replay."""
 
     library: str
     headers: list[tuple[str, str]]

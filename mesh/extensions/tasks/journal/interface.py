@@ -105,7 +105,7 @@ def prepare(entry: JournalEntry) -> Write:
 
 
 class JournalListener(Protocol):
-    """The run that owns a journal."""
+    """The callbacks by which a journal reports to the ``TaskRun`` that writes it."""
 
     def update(self) -> None:
         """React to a command, or to new keepers."""

@@ -1,4 +1,4 @@
-"""What the log and the audit log show of tasks. The audit log has no arguments, answers, results or errors."""
+"""Writes the log lines and audit events of tasks. The audit log has no arguments, answers, results or errors."""
 
 from __future__ import annotations
 

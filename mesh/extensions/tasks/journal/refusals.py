@@ -1,4 +1,4 @@
-"""Decides whether a command has an effect on a task.
+"""Decides whether a command, such as a cancel or an answer, applies to a task in its current state.
 
 The caller of a command and every reader of the journal use these rules, so all of them reach the same verdict.
 """

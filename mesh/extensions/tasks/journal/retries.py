@@ -43,7 +43,7 @@ def _retry_cleanup(status: Status, end: Ended, text: str) -> None:
 
 
 def _reset_limits(status: Status) -> None:
-    """Otherwise the limit that has ended the task would still be used up."""
+    """Reset the counters for a retry, or the limit that has ended the task would still be used up."""
     status.operations.failed_tries.clear()
     status.tries = 0
     status.owner.deaths = 0

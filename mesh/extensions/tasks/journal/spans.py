@@ -1,4 +1,4 @@
-"""The spans of tasks and steps.
+"""The tracing spans of tasks and steps.
 
 The ids of a task's span follow from its first entry. So each owner puts its steps below the same span, and the node
 that ends the task exports that span, whichever nodes have died before.

@@ -156,7 +156,7 @@ class Status:
     ``open_state``, ``waiting_state``, ``is_joining``, ``was_computing``, ``may_lose_key``, ``attached``, ``is_stale``,
     ``is_finished``, ``is_cleaning_up``, ``is_resumable``, ``first_question``, ``asking``, ``next_question``,
     ``find_question``, ``origin_of``, ``answer_to``, ``awaited_signals``, ``left``, ``sealed_keep_ms``, ``head``,
-    ``show``, ``answer_refusal``, ``has_failed``, ``is_repeatable``, ``is_withheld``, ``is_spared``,
+    ``show``, ``answer_refusal``, ``has_failed``, ``is_repeatable``, ``is_withheld``, ``is_shielded``,
     ``has_running_once``, ``lacks_result``, ``has_result``, ``begun``, ``questions``, ``deaths``, ``wishes``,
     ``can_retry``, ``undos``, ``has_undos``, ``is_undoing``, ``is_in_saga``.
     """
@@ -198,7 +198,7 @@ class Status:
     recent: RecentEntries = field(default_factory=RecentEntries)
     call_records: CallRecords = field(default_factory=CallRecords)
 
-    # A task is *bare* while it has only been submitted, started and ended. The parts below are then empty. Code that
+    # A task is bare while it has only been submitted, started and ended. The parts below are then empty. Code that
     # runs for every task checks this first, since creating and collecting them is a large cost for a short task.
     is_bare: bool = True
     commands = _LazyPart(CommandRecords)
@@ -595,7 +595,7 @@ class Status:
         was_seen = isinstance(outcome.entry, TimerFired) and not outcome.entry.at_ms
         return not was_seen
 
-    def is_spared(self, operation: str) -> bool:
+    def is_shielded(self, operation: str) -> bool:
         """Return whether ``operation`` is a ``once`` that ran at a cancel or the pause before it, and returned."""
         was_running = (
             self.is_withheld(operation)

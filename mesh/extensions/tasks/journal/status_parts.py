@@ -1,4 +1,4 @@
-"""The small states of which the status of a task consists. Each one follows a few kinds of entry.
+"""The components of a task's ``Status``. Each one is computed from a few kinds of journal entry.
 
 None of them knows another. The rules that concern several are in ``reducer``.
 """
@@ -81,7 +81,7 @@ class OwnerState:
         if cause in ("closed", "lost"):
             self.deaths += 1
         elif cause == "timeout" and former_owner:
-            # A silent node may only be cut off. Its id lets the coordinator check whether it has returned.
+            # A silent node may only be partitioned. Its id lets the coordinator check whether it has returned.
             self.silent = (*self.silent, former_owner)
 
     def reset_losses(self) -> None:
@@ -272,7 +272,7 @@ class LastCheckpoint:
 
 @dataclass(slots=True)
 class StepOutput:
-    """The tries of steps that have emitted values. Those of a try that failed or was cut short are *void*."""
+    """The tries of steps that have emitted values. Those of a try that failed or was cut short are void."""
 
     emitting: dict[str, StepTry] = field(default_factory=dict)  # the running tries, by step
     void_tries: set[StepTry] = field(default_factory=set)

@@ -1,4 +1,4 @@
-"""The boundary that every value of a task crosses: it is encoded, checked, recorded, and decoded again.
+"""Encodes, validates and decodes the values that a task records: arguments, results and answers.
 
 ``crdt.typed`` has the rules. This adds what a replay needs: the same defaults and the same type in each run.
 """

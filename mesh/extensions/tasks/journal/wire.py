@@ -1,4 +1,4 @@
-"""The messages with which nodes find one that runs a task.
+"""The scheduling messages between the coordinator of a task and the nodes that can run it.
 
 The coordinator of a task sends ``OFFER`` to a node with an agent for it, which answers what it took. A node that was
 full sends ``FREE`` later, to the coordinator whose task is first in line. ``HELD`` asks which tasks a node still runs.
@@ -28,7 +28,7 @@ Free: TypeAlias = tuple[str, str, str, int]
 
 
 class Order(NamedTuple):
-    """The place of a task in line. The smallest is first."""
+    """The sort key of a task in the queue. The smallest is first."""
 
     priority: int
     due_ms: int

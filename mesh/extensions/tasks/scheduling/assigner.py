@@ -1,4 +1,4 @@
-"""Finds a node that runs each task. The coordinator of a task's record does this.
+"""The task scheduler: assigns each task that this node coordinates to an agent with a free slot.
 
 Nothing here is remembered that cannot be found out again: the next coordinator reads the head of the record, asks the
 owner whether it still runs the task, and continues. An agent without a free slot refuses, and reports when it has one.

@@ -36,7 +36,7 @@ log = escaping_logger("gossamer.tasks")
 
 
 class Tasks(Protocol):
-    """The members of ``Engine`` that this module uses. They are documented there."""
+    """The attributes of ``Engine`` that this module uses. They are documented there."""
 
     def task(self, id: str) -> TaskHandle: ...
     def agents_for(self, namespace: str, name: str) -> set[str]: ...

@@ -49,21 +49,21 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Assign:
-    """Find a node that runs it. ``cause`` is what became of its owner."""
+    """Find a node that runs the task. ``cause`` is what became of its owner."""
 
     cause: str
 
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """Write its end in place of an owner. With None, commit the end that it has."""
+    """Write the task's end in place of an owner. With None, commit the end that it has."""
 
     entry: Ended | None
 
 
 @dataclass(frozen=True, slots=True)
 class Compensate:
-    """Run its undos."""
+    """Run the task's undos."""
 
 
 Decision: TypeAlias = Wait | Assign | Finish | Compensate

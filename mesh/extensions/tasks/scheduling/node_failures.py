@@ -1,4 +1,4 @@
-"""Keeps tasks away from a node on which they fail, as long as another node can run them."""
+"""Circuit breakers that keep tasks away from a node on which they fail, as long as another node can run them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Work = tuple[str, str]  # the namespace and the name of a task
 
 
 class NodeFailures:
-    """Follows all records that this node keeps. From only those that it coordinates, it would learn later."""
+    """Counts failures by node. It follows all local records, since the coordinated ones alone would be slower."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock

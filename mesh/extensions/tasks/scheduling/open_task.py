@@ -1,4 +1,4 @@
-"""What a coordinator knows of one task whose record is open."""
+"""The scheduling state that a coordinator keeps in memory for one task whose record is not sealed yet."""
 
 from __future__ import annotations
 

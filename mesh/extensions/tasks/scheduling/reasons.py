@@ -1,4 +1,4 @@
-"""The state of a task and why it waits, from its status and from what is known of members and agents."""
+"""Computes the state that users see of a task, and the reason why it waits, from its status and the membership."""
 
 from __future__ import annotations
 

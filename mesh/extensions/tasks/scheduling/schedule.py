@@ -1,7 +1,7 @@
 """Scheduled tasks (``cron=``). Each node that offers one submits it under the same key, so it runs once.
 
-The progress of each schedule is stored in a space that all members hold, so it needs no member that is down. A time
-that was missed is made up for, and a time is skipped while the run before it has not ended.
+The progress of each schedule is stored in a space that all members hold, so it needs no member that is down. A missed
+run is caught up later, and a run is skipped while the previous one has not ended.
 """
 
 from __future__ import annotations

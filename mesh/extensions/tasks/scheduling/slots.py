@@ -47,7 +47,6 @@ class Slots:
         self._runner.occupy(self._name)
 
     def give(self) -> None:
-        """Give a slot back."""
         self._runner.release(self._name)
 
     def request(self, granted: Callable[[], object]) -> None:
@@ -56,7 +55,6 @@ class Slots:
         self.offer()
 
     def withdraw(self, granted: Callable[[], object]) -> None:
-        """Undo ``request``."""
         self._waiting.pop(granted, None)
         if not self._waiting:
             self._stop_timer()

@@ -1,6 +1,6 @@
-"""Several records of one task.
+"""Finds duplicate records of one task, and marks those that the importer or ``key_settlement`` drops.
 
-They arise when members that are apart import it, or accept its key. The importer or ``key_settlement`` keeps one.
+Duplicates arise when both sides of a partition import the task, or accept its idempotency key.
 """
 
 from __future__ import annotations

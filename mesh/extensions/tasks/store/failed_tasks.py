@@ -30,7 +30,7 @@ log = escaping_logger("gossamer.tasks")
 
 
 class FailedTasks:
-    """Seals the oldest ones beyond the limits. They can still be read for the rest of their time, but not retried."""
+    """Seals the oldest failed tasks beyond the limits. They can still be read until they expire, but not retried."""
 
     def __init__(self, context: Context, records: Records, journal: Callable[[Header], TaskJournal]) -> None:
         self._context = context

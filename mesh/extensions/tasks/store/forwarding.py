@@ -1,6 +1,6 @@
-"""A reader writes no records, so a writer submits and controls the tasks for which the reader has a grant.
+"""Forwards task submissions and commands from a member with the role reader, which cannot write, to a writer.
 
-Submissions and commands have ids. So they can be repeated at another writer.
+The reader needs a grant for the task. Submissions and commands have ids, so they can be retried at another writer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Registers the keys of exclusive tasks with consensus, so that one key never gives two tasks.
+"""Registers the idempotency keys of exclusive tasks with consensus, so that one key never gives two tasks.
 
 Two creators of one id cannot both win a majority of the same keepers. So a registration only names the keepers on which
 the id is created. It has no owner: if its submitter dies, the next one creates the task on the same keepers.

@@ -1,8 +1,8 @@
-"""Decides which of the records under one key may run a ``once``, or submit a child.
+"""Deduplicates tasks with the same idempotency key, before one of them runs a ``once`` step or submits a child.
 
-Members that are apart each accept a key. A record becomes *settled* when a search by the rules of ``electorate`` finds
-no rival. Of two rivals one is dropped first, by an entry in its own journal. That entry is written only while the
-record is unsettled, so no record is both settled and dropped.
+Both sides of a partition can accept a key. A record is settled when a quorum search (``records.electorate``) finds no
+rival: no other record with its key. Of two rivals one is dropped first, by an entry in its own journal. That entry is
+written only while the record is unsettled, so no record is both settled and dropped.
 """
 
 from __future__ import annotations
@@ -98,13 +98,13 @@ class KeySettlement:
             return self._describe(missing, has_limit=self._context.joining.may_be_alone)
         if self._context.joining.awaits("required member"):
             return UNREACHED
-        census = await self._records.census(own, electorate, needs_successors=needs_successors)
-        for rival in census.rivals:
+        search = await self._records.find_rivals(own, electorate, needs_successors=needs_successors)
+        for rival in search.rivals:
             if not await self._eliminate(rival):
                 return "another task has the same key, and one of the two is being dropped"
-        if census.missing:
-            return self._describe(census.missing, has_limit=self._context.joining.may_be_alone and not needs_successors)
-        if census.copies < self._records.keeper.survivor.copies_needed(electorate):
+        if search.missing:
+            return self._describe(search.missing, has_limit=self._context.joining.may_be_alone and not needs_successors)
+        if search.copies < self._records.keeper.survivor.copies_needed(electorate):
             await self._replace_unusable_keepers()
             return "too few members have a copy of the task yet"
         return ""

@@ -1,4 +1,4 @@
-"""Lists of tasks, read from the heads of their records alone."""
+"""Implements ``node.tasks()`` from the summaries (heads) of task records, without reading their journals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes the journal of a task to a record with named keepers.
+"""Writes the journal of a task to its replicated record, and recovers when another writer has come between.
 
 Answers, cancels and changes of keepers are written by other nodes than the owner, each under a ballot of its own. So a
 writer that is refused claims the record again, reads what was added, and repeats what of its own is missing. It stops
@@ -376,8 +376,8 @@ class RecordJournal(TaskJournal):
         self.has_sent = True
         with_grace = any(write.with_grace for write in writes)
         # The third copy of a ``once`` or a command is not delayed: it may be all that is left after two disks are lost.
-        is_thrifty = self._is_owner and not any(_is_of_once(write, self.status) for write in writes)
-        copies = await writer.append(bodies, self._head, with_grace=with_grace, is_thrifty=is_thrifty)
+        quorum_first = self._is_owner and not any(_is_of_once(write, self.status) for write in writes)
+        copies = await writer.append(bodies, self._head, with_grace=with_grace, quorum_first=quorum_first)
 
         if writer.is_provisional:
             # These lines may be replaced, so the writes stay unconfirmed, and no caller may act on a decision yet.

@@ -156,8 +156,8 @@ def test_committed_lines_stay() -> None:
         ((A, B, C), {}, (), "valid"),
         ((A, B, C), {B: Code.MISSING, C: Code.MISSING}, (), "valid"),
         ((A, B, C), {B: Code.GONE, C: Code.DONE}, (), "valid"),
-        ((A, B, C), {B: Code.GONE}, (), "doubted"),
-        ((A, B, C), {B: Code.GONE, C: Code.REFUSED}, (), "doubted"),
+        ((A, B, C), {B: Code.GONE}, (), "maybe obsolete"),
+        ((A, B, C), {B: Code.GONE, C: Code.REFUSED}, (), "maybe obsolete"),
         ((A, B, C), {B: Code.GONE, C: Code.MISSING}, (), "obsolete"),
         ((A, B, C), {B: Code.GONE}, (C,), "obsolete"),
         ((A, B, C), {B: Code.OTHER}, (), "valid"),
@@ -167,7 +167,7 @@ def test_committed_lines_stay() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_the_answers_of_other_keepers_make_a_copy_valid_doubted_or_obsolete(
+def test_the_answers_of_other_keepers_make_a_copy_valid_maybe_obsolete_or_obsolete(
     keepers, answers: dict, retired, verdict: str
 ) -> None:
     header = Header(KEY, Config(keepers))
@@ -176,5 +176,5 @@ def test_the_answers_of_other_keepers_make_a_copy_valid_doubted_or_obsolete(
         for member, code in {A: Code.DONE, **answers}.items()
     }
     is_obsolete = log.is_obsolete(header, found, retired)
-    is_doubted = log.is_doubted(header.config, found)
-    assert ("obsolete" if is_obsolete else "doubted" if is_doubted else "valid") == verdict
+    may_be_obsolete = log.may_be_obsolete(header.config, found)
+    assert ("obsolete" if is_obsolete else "maybe obsolete" if may_be_obsolete else "valid") == verdict
