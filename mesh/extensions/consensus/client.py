@@ -68,7 +68,7 @@ class RemoteBackend(Backend):
                     return outcome
             except Compacted as error:
                 if attempt.was_sent:
-                    raise no_quorum("a write", why="their answer was lost", may_take_effect=True) from error
+                    raise no_quorum("a write", why="the voters' response was lost", may_take_effect=True) from error
                 transaction = replace(transaction, after=error.oldest)
             except NoQuorum as error:
                 if attempt.was_sent and not error.may_take_effect:

@@ -103,7 +103,7 @@ class WriteKeys(ControlRequest, frozen=True, tag="consensus.transact"):
 
         backend = _backend(node)
         if self.is_repeat and not backend.remembers_ids:
-            why = "the client's member failed before it had their answer"
+            why = "the client's member failed before the voters responded"
             raise no_quorum("a write", why=why, remedy="Read the key to find out", may_take_effect=True)
         transaction = msgspec.msgpack.decode(self.transaction, type=Transaction)
         return msgspec.msgpack.encode(await backend.transact(transaction, timeout=self.timeout))

@@ -107,7 +107,7 @@ class OwnEtcd:
         """Make it the store of the mesh."""
         self._id = await self._identify(timeout)
         if self._id is None:
-            raise ConsensusRefused(f"{self._url.public} accepts no write. Check its free space, and the user's rights")
+            raise ConsensusRefused(f"{self._url.public} rejects writes. Check its free space, and the user's rights")
         self._record(self._id)
 
     def _record(self, store: str) -> None:
@@ -205,7 +205,7 @@ class InheritedEtcd:
                 urls.append(EtcdUrl.parse(location.url).public)
         await self.close(kept=urls)
         outage = None
-        why = "it finds other keys there"
+        why = "that address leads to a different store from here"
         for url in urls:
             if url not in self._backends:
                 self._backends[url] = EtcdBackend(url, self._context.mesh.name)

@@ -264,7 +264,7 @@ class MemberBackend(Backend):
         async with aclosing(watch(keys, after, timeout)) as watched:
             async for changes in watched:
                 yield changes
-        raise ConsensusRefused("the mesh has moved its locks and keys, so their versions differ. Begin the call again")
+        raise ConsensusRefused("the mesh has changed its consensus store, so versions differ. Repeat the call")
 
     async def _watch_voters(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes, None]:
         """Watch on the voters until the mesh changes its store. They also respond if no key has changed."""

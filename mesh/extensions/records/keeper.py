@@ -351,7 +351,7 @@ class Keeper:
         except StorageFault as fault:
             key = row.header.key
             if self.damaged.get(key) != seq:
-                log.warning("%s; it is fetched from another keeper", fault)
+                log.warning("%s; fetching an intact copy from another keeper", fault)
             self.damaged[key] = seq
             self._repair.compare(key)
             raise

@@ -196,7 +196,6 @@ def code_of(member: bytes, answers: Answers) -> Code:
 
 
 def members_with(code: Code, answers: Answers) -> list[bytes]:
-    """Return the members that have answered with ``code``."""
     return [member for member, answer in answers.items() if answer.code is code]
 
 

@@ -610,7 +610,7 @@ class Repair:
             left = sum(row.header.config.voters == (members.me,) for row in self._store.open.values())
         clauses = [f"{left} tasks were not handed over: {fate(self._context)}"] if left else []
         if not self._sealed.left and (unspread := self._sealed.count_unspread()):
-            clauses.append(f"{unspread} finished tasks lack a copy: the other members add it if they reach each other")
+            clauses.append(f"{unspread} finished tasks have too few replicas until the other members connect")
         return clauses
 
     def _count_left(self) -> int:

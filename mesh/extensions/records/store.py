@@ -149,7 +149,7 @@ class RecordStore:
             return row.lines[seq - 1]
         raw = await self.buffer.get(_line_key(row.header.key, seq))
         if raw is None:
-            raise StorageFault(f"line {seq} of the record {row.header.id} is missing on this disk")
+            raise StorageFault(f"the task record {row.header.id} is corrupt on this disk: entry {seq} is missing")
         return decode_line(raw)
 
     def was_removed(self, key: str) -> bool:

@@ -233,7 +233,7 @@ class Steer(TaskRequest, frozen=True, tag="client-command"):
         store = TasksExtension.of(node).engine.store
         command = decode(self.command)
         if not isinstance(command, Command):
-            raise TypeError("this member does not know that command for a task: upgrade it")
+            raise TypeError("this member does not support that task command: upgrade it")
         history = History(store, self.id)
         source = await history.refresh()
         await store.command(source, history.status, command, self.what)

@@ -104,7 +104,8 @@ class HeldCommand:
             complain(f"{self._words[0]}: {reports['failed']}", remedy)
         if "left" in reports:
             complain(
-                f"the processes {reports['left']} could not be ended, and no longer hold {self._name!r}", "end them"
+                f"cannot terminate the processes {reports['left']}, which no longer hold the lock {self._name!r}",
+                "end them",
             )
         if "late" in reports:
             complain(

@@ -18,7 +18,7 @@ from mesh.cli.output.values import parse, show, show_lines
 kv = click.Group("kv", help="Read and write linearizable keys, which need a majority of the voters.")
 kv.command_class = Command
 
-_stale_option = click.option("--stale", is_flag=True, help="Needs no majority, and may be out of date.")
+_stale_option = click.option("--stale", is_flag=True, help="Read without a majority; the result may be out of date.")
 _version_option = click.option(
     "--if-version", type=click.IntRange(0, (1 << 63) - 1), default=None,
     help="Fail unless the key has this version. 0: fail if it exists.",

@@ -75,8 +75,8 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
     @click.command(kind, cls=_Runs, help=_HELP.format(first=first))
     @click.argument("name")
     @click.argument("words", nargs=-1, metavar="[-- COMMAND...]")
-    @click.option("-n", "--no-wait", is_flag=True, help="Fail if it is already held.")
-    @click.option("-w", "--timeout", type=Seconds(), default=None, help="Fail if it is not free within this time.")
+    @click.option("-n", "--no-wait", is_flag=True, help="Fail if NAME is already held.")
+    @click.option("-w", "--timeout", type=Seconds(), default=None, help="Fail if NAME is not free within this time.")
     @click.option(
         "-E", "--conflict-exit-code", type=click.IntRange(0, 255), default=1, show_default=True,
         help="The exit code if --no-wait or --timeout fails.",
@@ -117,7 +117,9 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
             if not words:
                 with client as blocking:
                     if token is not None and not _break(getattr(blocking, kind)(name), token):
-                        complain(f"no caller of {name!r} has the token {token}. `gossamer {kind} NAME` lists them")
+                        complain(
+                            f"no holder or waiter of {name!r} has the token {token}. `gossamer {kind} NAME` lists them"
+                        )
                         return 1
                     queue = getattr(blocking, kind)(name).queue()
                 rows = [

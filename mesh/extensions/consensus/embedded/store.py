@@ -106,7 +106,7 @@ class Store:
         lease = self.leases.get(command.lease)
         match command:
             case Grant() if lease is None and len(self.leases) >= self.limits.leases_max:
-                return encode_result(Refusal("leases", f"the voters hold {len(self.leases)} leases, their limit"))
+                return encode_result(Refusal("leases", f"the voters are at their limit of {len(self.leases)} leases"))
             case Grant():
                 self.leases.setdefault(command.lease, LeaseState(command.ttl_s, command.ttl_s))
             case Renew():
@@ -168,7 +168,7 @@ class Store:
                 case Get():
                     found.append(old)
         if growth > 0 and self._size + growth > self.limits.keys_bytes_max:
-            return Refusal("full", f"the keys would take more than {self.limits.keys_bytes_max} bytes, their limit")
+            return Refusal("full", f"the keys would exceed the limit of {self.limits.keys_bytes_max} bytes")
         if sum(len(each.key) + len(each.value) for each in found if each) > TRANSACTION_BYTES_MAX:
             return Refusal("size", f"a transaction can read at most {TRANSACTION_BYTES_MAX} bytes")
         self.revision += bool(writes)

@@ -98,7 +98,7 @@ class Refusal(Struct, frozen=True):
             case "size":
                 return refused(self.text)
             case "unknown":
-                return ConsensusRefused(f"the voters cannot read this request ({self.text}). Update them")
+                return ConsensusRefused(f"the voters cannot decode this request ({self.text}). Upgrade them")
 
 
 def encode_result(result: object) -> bytes:

@@ -75,7 +75,7 @@ class Forwarder:
                 f"{what} is {len(body)} bytes; the limit is {VALUE_BYTES_MAX}. Keep large values in blobs"
             )
         if len(self.calls) >= CALLS_MAX:
-            raise ConsensusFull(f"{CALLS_MAX} calls of this node wait for the voters", "Make fewer calls at once")
+            raise ConsensusFull(f"this node has {CALLS_MAX} pending consensus calls", "Make fewer calls at once")
         number = self._number = self._number + 1
         call = Call(kind, body, what, asyncio.get_running_loop().create_future(), self._context.clock(), timeout)
         self.calls[number] = self._unsent[number] = call
@@ -132,7 +132,7 @@ class Forwarder:
         for number, call in list(islice(self._unsent.items(), free)):
             if call.kind == "write" and call.is_in_doubt and call.session != session:
                 # Only the old session could recognize it as a repeat.
-                self._fail(number, "the session of this node has ended", "Read the key to find out")
+                self._fail(number, "this node's Raft client session has ended", "Read the key to find out")
             elif call.kind == "write" and not self._session:
                 needs_session = True
             else:

@@ -102,7 +102,6 @@ class Replica:
 
     @property
     def is_open(self) -> bool:
-        """Whether it has started, and is not closed."""
         return self._is_open
 
     @property
@@ -121,7 +120,6 @@ class Replica:
 
     @property
     def has_leader(self) -> bool:
-        """Whether it knows a leader of its term."""
         return self.raft.leader is not None and self.is_active
 
     def _now(self) -> int:
@@ -207,7 +205,7 @@ class Replica:
             self._reported = problem
             name = self._context.node.name
             if problem and problem != REJOINS:
-                remedy = f"run `gossamer voters replace {name} {name}`" if self.head.problem else "free space on it"
+                remedy = f"run `gossamer voters replace {name} {name}`" if self.head.problem else "free up disk space"
                 self._context.emit(VoterFailed(problem, remedy))
 
     def _perform(self, ready: Ready) -> None:

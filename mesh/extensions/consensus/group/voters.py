@@ -456,7 +456,7 @@ class Voters:
             return None
         rest = tuple(each for each in roster.voters if each != surplus[0])
         if not survey.has_majority(rest):
-            why = "no majority of the others answers. Remove or replace those first" if rest else "it is the last one"
+            why = "no majority of the others answers. Remove or replace those first" if rest else "it is the last voter"
             raise ConsensusRefused(f"{self._directory.name(surplus[0])!r} must stay a voter: {why}")
         return "remove", surplus[0]
 

@@ -109,7 +109,7 @@ class Raft:
         """
         self._check_accepts_entries()
         if self.log.bytes_between(self.commit, self.log.last_index) >= self.settings.uncommitted_bytes_max:
-            raise Busy("too many entries wait for a majority")
+            raise Busy("too many log entries are waiting to be committed")
         return self._append(data)
 
     def change(self, config: Config, now: int) -> int:
@@ -126,7 +126,7 @@ class Raft:
             raise ValueError("a configuration needs a voter, and may name each server only once")
         # Otherwise two configurations that are two steps apart could both be in use.
         if self.log.config_index > self.commit:
-            raise Busy("the previous change is not committed yet")
+            raise Busy("the previous membership change is not committed yet")
         # An earlier leader may have left a different change on a server that we do not know of. That one and ours are
         # two steps apart. Once a majority has an entry of our term, that server can no longer win an election. The
         # thesis lacks this rule; its author added it in 2015.
@@ -152,7 +152,7 @@ class Raft:
         """
         self._check_is_leader()
         if successor == self.me or successor not in self.config.voters:
-            raise ValueError("the successor must be another voter")
+            raise ValueError("leadership can only be transferred to another voter")
         self.successor = successor
         self._transfer_until = now + self.settings.election_ns
         self._offer_leadership()

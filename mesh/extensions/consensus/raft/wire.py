@@ -96,7 +96,7 @@ class Append(_Message, frozen=True, tag=5):
     def __post_init__(self) -> None:
         for index, entry in enumerate(self.entries, self.prev_index + 1):
             if entry.index != index:
-                raise ValueError(f"expected entry {index}, got entry {entry.index}")
+                raise ValueError(f"malformed Raft message: expected log entry {index}, got {entry.index}")
 
 
 class Appended(_Message, frozen=True, tag=6):

@@ -304,7 +304,7 @@ async def _through_outages(service: Service, claim: Claim, step: Callable[[], Aw
             if not is_outage and not service.is_cut_off(error):
                 raise
             if not is_logged:
-                log.warning("still waiting for %r: %s", claim.name, error)
+                log.warning("still waiting for the lock %r: %s", claim.name, error)
                 is_logged = True
         await asyncio.sleep(OUTAGE_AGAIN_S)
         claim.check()

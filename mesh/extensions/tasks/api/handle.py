@@ -542,7 +542,7 @@ class TaskHandle(Generic[Result]):
             await self._command(Accepted(self._by(by), self._tasks.new_id()), "to continue a held task")
             return
         if step is None:
-            raise TypeError("give the name of the `once` to resolve, or accept=True for a held task")
+            raise TypeError("give the name of the `once` step to resolve, or accept=True for a held task")
         if run_again and result is not None:
             raise ValueError("give the step's result, or run_again=True, not both")
         what = f"the result of the step {step!r}"

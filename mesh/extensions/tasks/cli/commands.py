@@ -49,14 +49,14 @@ _id = click.argument("id")
 _by = click.option("--by", default="", help="The requester to record. Default: the node's name.")
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _FILTERS = (
-    click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated."),
-    click.option("--held", "is_held", is_flag=True, help="Only those that are held after a deploy or a restore."),
-    click.option("--version", help="Only those that began with this version; '' for those without one."),
+    click.option("--state", "states", multiple=True, help="Only tasks in this state. May be repeated."),
+    click.option("--held", "is_held", is_flag=True, help="Only tasks that are held after a deploy or a restore."),
+    click.option("--version", help="Only tasks that began with this version; '' for those without one."),
     click.option("--name", help="Only tasks of this name."),
     click.option("--namespace", help="Only tasks in this namespace."),
-    click.option("--key", help="Only those that were submitted with this key."),
-    click.option("--argument", metavar="TEXT", help="Only those with TEXT in an argument."),
-    click.option("--since", metavar="TIME", help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31."),
+    click.option("--key", help="Only tasks that were submitted with this key."),
+    click.option("--argument", metavar="TEXT", help="Only tasks with TEXT in an argument."),
+    click.option("--since", metavar="TIME", help="Only tasks submitted since: 15m, 2h, 1d, or 2026-01-31."),
 )
 _MANY = """
 
@@ -147,14 +147,14 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @value_parameters
 @click.option("--key", default=None, help="Idempotency key: submitting it again returns the same task.")
 @click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
-@click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds within which it must start.")
+@click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds within which the task must start.")
 @click.option(
     "--at", "--delay", "start", metavar="TIME", multiple=True, help="Earliest start: 90s, 2h, or 2026-01-31T14:00."
 )
-@click.option("--version", default=None, help="Only agents with this version of it.")
+@click.option("--version", default=None, help="Only agents with this version of the task.")
 @click.option("--agent", default=None, help="Only agents with this name.")
 @click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
-@click.option("--watch", "is_watched", is_flag=True, help="Show its events until it ends.")
+@click.option("--watch", "is_watched", is_flag=True, help="Show the task's events until it ends.")
 @_target_options
 def submit(
     name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
@@ -196,16 +196,16 @@ def submit(
             complain(f"no agent{named} offers the task {name!r}{of}, so it waits for one", chosen.remedy(name))
         if arguments.is_guessed:
             complain(
-                f"the types of its fields are not known, so the arguments are {to_json(arguments.value):.200}",
+                f"the task's parameter types are not known, so the arguments are {to_json(arguments.value):.200}",
                 f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
             )
         if found.get("copies") == 1 and not target.out.json:
-            complain("only one member has this task on disk", "it is copied when other members are reachable")
+            complain("only one member has this task on disk", "the task is replicated when other members are reachable")
         return _watch(client, target.out, found["id"], 0) if is_watched else 0
 
 
 @task.command(name="list")
-@click.option("--open", "is_open", is_flag=True, help="Only those that have not ended.")
+@click.option("--open", "is_open", is_flag=True, help="Only tasks that have not ended.")
 @_filter_options
 @click.option(
     "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
@@ -359,8 +359,10 @@ def signal(
 @task.command()
 @click.argument("id", required=False)
 @click.argument("step", required=False)
-@click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
-@click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
+@click.option(
+    "--result", metavar="VALUE", default=None, help="The step had its effect: continue with this as its result."
+)
+@click.option("--run-again", is_flag=True, help="The step had no effect: run it again.")
 @click.option("--accept", is_flag=True, help="Continue a held task with its recorded results. This needs no STEP.")
 @_selection_options
 @_by
@@ -480,7 +482,7 @@ def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
 
 _add_command("pause", "Pause a task at its next step.", "it pauses at its next step")
 _add_command("resume", "Resume a paused task.", "it resumes")
-_FORCE = click.Option(["--force"], is_flag=True, help="Skip its undos and its clean-up, or end those under way.")
+_FORCE = click.Option(["--force"], is_flag=True, help="Skip the task's undos and clean-up, or stop those under way.")
 _add_command("cancel", "Cancel a task.", "it is canceled", _FORCE)
 
 

@@ -81,7 +81,7 @@ async def check_task(
     except UnknownTask:
         return FITS  # it has ended since it was listed
     except MeshError as error:
-        return Verdict("unknown", f"it cannot be read: {error}")
+        return Verdict("unknown", f"the task cannot be read: {error}")
 
 
 async def _check_undoing(
@@ -102,7 +102,7 @@ async def _problem_of(
     try:
         read_arguments(function, await source_of(task).load(undo.stored), None, CallRecords())
     except (ArgumentsRefused, ValueUnfit) as refusal:
-        return f"has arguments that the code here does not take: {refusal}"
+        return f"has arguments that this code does not accept: {refusal}"
     return ""
 
 

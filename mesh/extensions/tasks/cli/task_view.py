@@ -33,7 +33,6 @@ class TaskView:
         return self
 
     def event(self, event: dict[str, Any]) -> None:
-        """Show one event."""
         if self._out.json:
             self._out.value(event)
             return
@@ -54,7 +53,6 @@ class TaskView:
         self._shown = state, text, node
 
     def reason(self, text: str) -> None:
-        """Show why the task waits."""
         self._say(f"({show_lines(text)})".replace("\n", "\n  "))
 
     def _say(self, text: str) -> None:

@@ -72,7 +72,6 @@ def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
 
 
 def show(out: Output, seen: dict[str, Any]) -> None:
-    """Print one snapshot."""
     if out.json:
         out.value(seen)
         return

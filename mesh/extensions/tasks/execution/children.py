@@ -551,7 +551,7 @@ def _start_in_background(work: Coroutine[Any, Any, T], name: str) -> asyncio.Tas
 async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Random) -> T:
     """Return the result of ``work``, which is repeated while keepers are unreachable or an inbox is full."""
     backoff = Backoff(AGAIN_S, AGAIN_MAX_S, rng)
-    report = partial(log.info, "a task waits for its child: %s")
+    report = partial(log.info, "a task cannot reach or signal its child; retrying: %s")
     return await retry(work, (KeepersUnreachable, SignalsFull), backoff, on_failure=report, is_upkeep=True)
 
 

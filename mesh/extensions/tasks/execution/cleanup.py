@@ -163,8 +163,8 @@ class Cleanup:
         in_threads = self._attempt.scheduler.stopwatch.in_threads
         if names := shown_names(name for name in self.running_steps() if name not in in_threads):
             text = (
-                "the step %s of the task %s is interrupted after %g s, so a request of it may arrive after its undo. "
-                "Undos wait longer for a `once`"
+                "the step %s of the task %s is interrupted after %g s, so a request that it sent may arrive after "
+                "its undo. Make it a `once` step, for which undos wait longer"
             )
             log.warning(text, names, self._status.id, self._own.grace_s)
 

@@ -542,8 +542,8 @@ class TaskContext(BaseTaskContext, Steps):
         # This call cannot wait for the keepers, so only an error bounds the memory.
         if self._attempt.journal.backlog > BACKLOG_BYTES_MAX:
             raise BufferError(
-                f"{BACKLOG_BYTES_MAX} bytes of the task {self.id} wait for its keepers, so nothing was emitted; "
-                "`await ctx.checkpoint(…)` now and then waits for them"
+                f"the task {self.id} has {BACKLOG_BYTES_MAX} bytes that are not replicated yet, so nothing was "
+                "emitted; call `await ctx.checkpoint(…)` periodically to wait for replication"
             )
 
         step = STEP.get()

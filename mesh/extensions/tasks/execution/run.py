@@ -85,7 +85,11 @@ log = escaping_logger("gossamer.tasks")
 @lru_cache(256)
 def _warn_of_result(task: str, reason: str) -> None:
     """Log a result that does not fit its type. The cache keeps each task from repeating the warning."""
-    log.warning("the result of the task %r is changed or refused if it is read as its return type: %s", task, reason)
+    log.warning(
+        "the result of the task %r does not match its return annotation, so a typed read changes or rejects it: %s",
+        task,
+        reason,
+    )
 
 
 class TaskRun:
@@ -358,7 +362,7 @@ class TaskRun:
             end = end if end.state == "canceled" else Ended("failed", end.at_ms)
         self._journal.watch()
         if not await self.own.wait(may_begin, CLEANUP_MAX_S):
-            log.warning("the undos for the task %s begin, although a thread of it still runs", self.status.id)
+            log.warning("the undos for the task %s begin while one of its threads still runs", self.status.id)
         return end
 
     async def _show_end(self) -> None:

@@ -176,7 +176,7 @@ class TasksFull(TryAgain):
     def __init__(self, namespace: str, pending: int, *, is_delayed: bool = False) -> None:
         if is_delayed:
             what = "their start time"
-            remedy = "Cancel some, or let a schedule submit them nearer to their time"
+            remedy = "Cancel some, or use a schedule to submit them closer to their start"
         else:
             what = "an agent"
             remedy = "Submit when some have ended, or start more agents"
@@ -204,7 +204,9 @@ class AlreadyAnswered(MeshError):
 
     def __init__(self, task: str, question: str, by: str) -> None:
         by_whom = f" by {by}" if by else ""
-        super().__init__(f"{question!r} of the task {task} was answered{by_whom} already; the first answer stands")
+        super().__init__(
+            f"the question {question!r} of the task {task} was already answered{by_whom}; the first answer stands"
+        )
         self.task = task
         self.question = question
         self.by = by

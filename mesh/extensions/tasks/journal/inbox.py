@@ -20,7 +20,6 @@ class Signal(NamedTuple):
 
 
 def size_of(entry: Signaled) -> int:
-    """Return the bytes of the value of a signal."""
     large = large_of(entry.stored)
     return len(entry.stored) if large is None else large.size
 

@@ -90,7 +90,7 @@ async def forward(context: Context, asked: Submit | Steer) -> Any:
     ]
     # A silent writer costs ``ANSWER_S``, so those that are most likely to answer come first.
     writers.sort(key=lambda peer: (peer.state != "alive", peer.status == "stopping", not context.is_linked(peer.id)))
-    failure = MeshError("a reader needs a member with the role writer for this, and none is online; nothing was done")
+    failure = MeshError("this node is a reader, and no writer is online to act for it; nothing was done")
     for writer in writers[:WRITERS_MAX]:
         try:
             error, result = await context.request(writer.id, FORWARD, _chunks(asked), timeout=ANSWER_S)
@@ -122,7 +122,9 @@ async def answer(context: Context, engine: Tasks, sender: NodeId, chunks: AsyncI
         async for chunk in chunks:
             raw += chunk
             if len(raw) > BYTES_MAX:
-                raise ValueRefused(f"a reader can send at most {BYTES_MAX} bytes for a task: use a blob")
+                raise ValueRefused(
+                    f"a node with the role reader can send at most {BYTES_MAX} bytes for a task: use a blob"
+                )
     try:
         with guard.acting_for(sender):
             asked = msgpack.decode(bytes(raw), type=Submit | Steer)

@@ -174,7 +174,6 @@ async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None
 
 
 def summary(id: str, head: Head, state: State, is_provisional: bool, reason: str) -> TaskSummary:
-    """Return the summary of the task with this head."""
     return TaskSummary(
         id=id,
         name=head.name,

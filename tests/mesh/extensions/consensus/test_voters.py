@@ -196,7 +196,7 @@ def test_voters_are_added_and_removed_down_to_the_last(mesh: Mesh) -> None:
     mesh.run(lambda it: it.voters.add("n4"))
     for name in ("n1", "n2", "n3"):
         mesh.run(lambda it, name=name: it.voters.remove(name))
-    with pytest.raises(ConsensusRefused, match="last one"):
+    with pytest.raises(ConsensusRefused, match="last voter"):
         mesh.run(lambda it: it.voters.remove("n4"))
     mesh.run(lambda it: it.voters.replace("n4", "n1"))
     assert (mesh.voters(), mesh.count()) == ({"n1": ""}, 2)

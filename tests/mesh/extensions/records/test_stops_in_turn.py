@@ -243,4 +243,4 @@ def test_a_stop_restores_all_copies_of_finished_tasks_or_reports_the_rest(
         keeper.kill()
     world.run_for(5.0)
     assert (len(world.run(spare.node.tasks())) == len(tasks)) == has_time
-    assert ("finished tasks lack a copy" in caplog.text) != has_time
+    assert ("finished tasks have too few replicas" in caplog.text) != has_time

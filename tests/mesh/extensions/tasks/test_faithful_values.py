@@ -194,7 +194,7 @@ def test_an_answer_that_would_change_is_refused_and_such_a_result_is_reported(wo
         world.run(one.task.answer(Excluded(note="lost")))
     world.run(one.task.answer(Excluded()))
     one.result()
-    assert "the result of the task 'job' is changed" in caplog.text
+    assert "the result of the task 'job' does not match" in caplog.text
 
 
 @dataclasses.dataclass
