@@ -13,7 +13,7 @@ def add_bench() -> None:
     """Register ``gossamer bench``. The benchmarks use the public API, so ``mesh`` cannot import them."""
     from mesh.cli.commands.root import gossamer
 
-    summary = "Measure this machine: each figure beside its reference."
+    summary = "Run benchmarks on this machine, and compare each result with a baseline."
     gossamer.add_lazy("bench", summary, lambda: import_module("gossamer.bench.cli").command)
     gossamer.list_in("Tools", "bench", before="completion")
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 REPLAY = "replay"  # the title of a section
 FAULTS = "faults that took effect"  # a section with a line for each isolated world
-REMARKS = "beside the verdict of the simulator"  # the title of a section
+REMARKS = "simulator warnings and logged errors"  # the title of a section
 REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 REMARKS_PER_TEST = 5
 SEED_MAX = (1 << 64) - 1
@@ -171,6 +171,6 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         if len(shown) < len(remarks):
             terminalreporter.write_line(f"and {len(remarks) - len(shown)} more, which -v shows")
     if lines := _sections(reports, REPLAY):
-        terminalreporter.section("to see it again")
+        terminalreporter.section("commands to replay the failures")
         for first, *more in map(dict.fromkeys, lines.values()):
-            terminalreporter.write_line(f"replay: {first}" + (f"  # and {len(more)} seeds more" if more else ""))
+            terminalreporter.write_line(f"replay: {first}" + (f"  # and {len(more)} more" if more else ""))

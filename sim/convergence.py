@@ -58,7 +58,9 @@ def _compare(rows: Iterable[SpaceCopy]) -> None:
         ours = held.digest()
         theirs = known.digest()
         if ours != theirs:
-            raise Diverged(f"{other} and {name} saw the same operations and hold {theirs[:12]} and {ours[:12]}")
+            raise Diverged(
+                f"{other} and {name} saw the same operations, but their digests differ: {theirs[:12]} and {ours[:12]}"
+            )
 
 
 def check_values(world: World, space: str = "main") -> None:
@@ -82,7 +84,7 @@ def check_values(world: World, space: str = "main") -> None:
             if known != value:
                 keys = [key for key in sorted({*known, *value}) if known.get(key) != value.get(key)]
                 raise Diverged(
-                    f"{other} and {member.name} saw the same operations and show at {keys[0]!r} "
+                    f"{other} and {member.name} saw the same operations, but their values at {keys[0]!r} differ: "
                     f"{known.get(keys[0])!r} and {value.get(keys[0])!r}"
                 )
 

@@ -380,7 +380,7 @@ class SimNode(Generic[P]):
         if process is None or not process.alive:
             raise ValueError(f"{self._label} is not running")
         if not 0.0 < stall < every:
-            raise ValueError(f"a stall must be positive and shorter than its period, got {stall} of {every} s")
+            raise ValueError(f"a stall must be positive and shorter than its period, got stall={stall}, every={every}")
         fault = world.fault("stutter", f"{self._label} for {stall:g} of {every:g} s")
         if fault.muted:
             return fault

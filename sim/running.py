@@ -285,5 +285,5 @@ def _describe_predicate(predicate: Callable[..., object]) -> str:
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(predicate)))
     except (OSError, SyntaxError, TypeError):  # no source, or a piece of it that does not stand alone
-        return "a condition of the story"
+        return "an unnamed condition"
     return next(ast.unparse(node.body) for node in ast.walk(tree) if isinstance(node, ast.Lambda))

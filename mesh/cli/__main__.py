@@ -45,7 +45,7 @@ def run(arguments: list[str] | None = None) -> int:
             return OK
         if failed.errno in UNWRITABLE and failed.filename is None:
             _discard_output()
-            complain(f"standard output cannot be written: {failed.strerror}", "only the printing failed")
+            complain(f"standard output cannot be written: {failed.strerror}", "only printing the result failed")
         else:
             complain(f"{failed.filename}: {failed.strerror}" if failed.filename else str(failed))
         return FAILED

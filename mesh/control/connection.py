@@ -77,7 +77,7 @@ class Client:
                     while True:
                         _run(anext(heartbeats))
             except Unanswered:
-                remedy = "it may hang or be overloaded; check its output"
+                remedy = "it may be stuck or overloaded; check its output"
                 raise Unanswered("the node has not stopped yet", remedy) from None
 
     def close(self) -> None:
@@ -153,7 +153,7 @@ def running(mesh: str | None = None) -> list[dict[str, Any]]:
             failure = outdated
             continue
         except ControlError:
-            remedy = "it may be suspended, hang or be overloaded; try again"
+            remedy = "it may be suspended, stuck or overloaded; try again"
             failure = Unanswered(f"the node in {data} does not answer", remedy)
             continue
         if mesh is None or status["mesh"] == mesh:

@@ -81,7 +81,7 @@ class Unanswered(ControlError):
 
     @staticmethod
     def in_time() -> Unanswered:
-        return Unanswered("the node does not answer", "it may hang or be overloaded; try again")
+        return Unanswered("the node does not answer", "it may be stuck or overloaded; try again")
 
 
 class ConnectionLost(Unanswered):

@@ -114,8 +114,8 @@ class LogPositions:
         """Refuse unless the members block these logs for long enough that the announced statement reaches them."""
         if self._context.node._cuts().time_left_ns(self._read(notice)) < SPREAD_NS:
             raise NotSo(
-                "the command took so long that it might undo confirmed writes, and was stopped. "
-                "Repeat it, or add --force"
+                "the command was aborted, because it took so long that it might undo confirmed writes. Repeat it, or "
+                "add --force"
             )
 
     def _read(self, raw: bytes) -> Notice:
@@ -148,8 +148,8 @@ class LogPositions:
             where = f" in the private namespace {namespace!r}" if namespace else ""
             if namespace and not is_inside(trust, context.id, namespace):
                 raise NotSo(
-                    f"{context.node.name} is not{where}, so all writes of that member there would be undone. "
-                    "Choose a node that is, such as one with the role admin, with --data or --join"
+                    f"{context.node.name} is not{where}, so all writes of the affected member there would be undone. "
+                    "Use --data or --join to choose a node in that namespace, such as one with the role admin"
                 )
             self._refuse(self._unmet(namespace, writers, heard), where)
         if missed := context.node._cuts().unreported(authors, heard.positions):

@@ -68,7 +68,6 @@ def name_of(data: Path) -> str:
 
 
 def mesh_of(data: Path) -> str:
-    """The name of the mesh that this directory belongs to."""
     return stored_mesh(data) or recall(data).mesh or "default"
 
 
@@ -101,7 +100,7 @@ def paired_mesh(mesh: str | None = None) -> PairedMesh:
             "use Client() in a program, or start the member with --invite",
         )
     if mesh not in (None, mesh_of(data)):
-        raise Misused(f"this machine is paired with the mesh {mesh_of(data)!r}, not {mesh!r}", "leave out the mesh")
+        raise Misused(f"this machine is paired with the mesh {mesh_of(data)!r}, not {mesh!r}", "omit the mesh name")
     secret_file = recall_secret_file(data)
     if secret_file is None or not secret_file.is_file():
         raise Misused(

@@ -72,7 +72,7 @@ class Responder:
         if client is None:
             return requests.Head.of(raw).acting_for or self._context.id
         if not request.for_clients:
-            raise NotSo(f"{request.__struct_config__.tag!r} is possible only on the machine of a node")
+            raise NotSo(f"{request.__struct_config__.tag!r} is possible only on the machine of a node; run it there")
         return self._context.rights.principal(client)
 
 

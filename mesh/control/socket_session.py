@@ -68,7 +68,7 @@ class SocketSession(Session):
         except ValueRefused as wrong:
             raise ControlError(str(wrong), "use JSON with integers of at most 64 bits") from None
         if len(raw) > REQUEST_BYTES_MAX:
-            raise ControlError(f"too large: {len(raw)} bytes, the maximum is {REQUEST_BYTES_MAX}")
+            raise ControlError(f"the request is too large: {len(raw)} bytes, the maximum is {REQUEST_BYTES_MAX}")
         self.connect()
         match await self._next_message():
             case {"error": "Malformed"}:
@@ -127,4 +127,4 @@ class SocketSession(Session):
 
 
 def _unreadable(why: object) -> Unanswered:
-    return Unanswered(f"cannot read the node's answer ({why})", "check whether it has another version")
+    return Unanswered(f"cannot read the node's answer ({why})", "check whether the node runs another version")

@@ -41,9 +41,9 @@ class SqlAnswer:
         """Yield the ways in which the rows may differ from the model's records: each cause, and a text for it."""
         for key in self.unchecked:
             text = (
-                f"SQL sees the stored values of the table {key!r}. Only your program knows the validators of its "
-                "model, and types such as unions, in which decimals and times stay texts. "
-                "`fill` stores a computed field"
+                f"SQL sees the stored values of the table {key!r}. The member cannot run your model's validators or "
+                "convert types such as unions, in which decimals and times stay strings. Use `fill` to store a "
+                "computed field"
             )
             yield (key, "unchecked"), text
         for key, count in self.left_out.items():

@@ -95,4 +95,4 @@ def check_messages(world: World, writes: int, factor: float = 1.0) -> None:
     sent = world.network.frames["sent"]
     allowed = factor * (IDLE_PER_LINK_S * nodes * (nodes - 1) * world.now + PER_WRITE_AND_PAIR * nodes * nodes * writes)
     if sent > allowed:
-        raise Violated(f"{sent} messages for {writes} writes in {world.now:.0f} s: {allowed:.0f} are allowed")
+        raise Violated(f"{sent} messages for {writes} writes in {world.now:.0f} s exceed the limit of {allowed:.0f}")

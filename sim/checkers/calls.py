@@ -91,7 +91,6 @@ class CallChecker:
     # -- calls -------------------------------------------------------------------------------------------------------
 
     def name(self, node: SimNode) -> str:
-        """Return a unique name for a call of ``node``."""
         self._count += 1
         return f"{node.name}-{self._count}"
 
@@ -191,7 +190,7 @@ class CallChecker:
                 raise Miscalled(f"{call} ran {count} times")
         for call in self.answered:
             if not self.ran[call]:
-                raise Miscalled(f"{call} was answered, and nothing ran")
+                raise Miscalled(f"{call} was answered, but its handler never ran")
         for call, error in self.refused.items():
             if self.ran[call]:
                 raise Miscalled(f"{call} ran, but its caller received {error}")

@@ -36,7 +36,7 @@ class Bookings:
         async def book(key: str) -> int:
             if key in self.answers:
                 self._violations.append(
-                    f"{node.name} books {key} again, though it was answered with {self.answers[key]}"
+                    f"{node.name} handled the key {key} again, although it was answered with {self.answers[key]}"
                 )
             if self._rng.random() < 0.5:
                 await asyncio.sleep(self._rng.random() * 0.2)
@@ -58,7 +58,7 @@ class Bookings:
         """Repeat a request until it is answered. Later do so again, and check that the answer is the same."""
         answer = await self._until_answered(node, to, key)
         if self.answers.setdefault(key, answer) != answer:
-            raise Repeated(f"{key} was answered with {self.answers[key]}, and with {answer}")
+            raise Repeated(f"the idempotency key {key} got two different responses: {self.answers[key]} and {answer}")
         await asyncio.sleep(self._rng.random() * 10.0)
         again = await self._until_answered(node, to, key)
         if again != answer:
@@ -100,7 +100,7 @@ class Bookings:
             booked |= seen
             count = self.booked(node)
             if count != len(seen):
-                raise Repeated(f"{node.name} booked {count} times under {len(seen)} keys")
+                raise Repeated(f"{node.name} ran the handler {count} times for {len(seen)} idempotency keys")
         promised = {key for keys in self.promised.values() for key in keys}
         lost = (set(self.answers) | promised) - booked
         if lost:

@@ -115,7 +115,7 @@ class Losses:
         a write through corruption without reporting it.
         """
         if again := self._rejected_elements():
-            raise Violated(f"reported as lost, though the application has seen it: {sorted(again)[:5]}")
+            raise Violated(f"lost writes were reported again after the app had cleared them: {sorted(again)[:5]}")
         if both := present & self.named:
             raise Violated(f"reported as lost, but still present: {sorted(both)[:5]}")
         for element, gone in self.gone.items():

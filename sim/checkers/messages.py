@@ -59,7 +59,8 @@ class TopicReader:
             )
         if len(self.bodies) + self.dropped != len(published):
             raise Undelivered(
-                f"{self.node.name} got {len(self.bodies)} and counts {self.dropped} as dropped of {len(published)}"
+                f"{self.node.name} received {len(self.bodies)} messages and counted {self.dropped} as dropped, but "
+                f"{len(published)} were published"
             )
 
 
@@ -101,9 +102,9 @@ class DurableMessages:
         for other in self._order.get(f"{receiver} {prefix}", ())[-64:]:
             other_number = int(other.rpartition("-")[2])
             if other_number < number and other not in seen:
-                self._out_of_order.append(f"{receiver} handles {name} before {other}")
+                self._out_of_order.append(f"out of order: {receiver} handles {name} before {other}")
             if other_number > number and other in seen and name not in self.again:
-                self._out_of_order.append(f"{receiver} handles {name} after {other}")
+                self._out_of_order.append(f"out of order: {receiver} handles {name} after {other}")
 
     async def send(self, sender: SimNode, receiver: SimNode, to: Any, name: str, ttl: float | None = None) -> None:
         """Send one durable message. Its delivery is promised once this returns."""

@@ -60,8 +60,8 @@ class Steps:
         other, when, known = self._held.setdefault(clock, (name, now, digest))
         if known != digest:
             raise Diverged(
-                f"{other} at {when:.6f} s and {name} at {now:.6f} s had seen the same operations and held "
-                f"{known[:12]} and {digest[:12]}"
+                f"replicas diverged: {other} at {when:.6f} s and {name} at {now:.6f} s had seen the same operations, "
+                f"but had the digests {known[:12]} and {digest[:12]}"
             )
         self.compared += other != name
         if len(self._held) > DIGESTS_MAX:

@@ -190,7 +190,7 @@ class Clients:
             case "unique-ids":
                 ids = [str(request.answer and request.answer["id"]) for request in answered]
                 if len(set(ids)) < len(ids):
-                    raise Violated(f"{len(ids) - len(set(ids))} ids were given twice")
+                    raise Violated(f"{len(ids) - len(set(ids))} ids were generated twice")
                 return None
             case "broadcast" | "g-set":
                 delivered: Delivered | None = None

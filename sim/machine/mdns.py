@@ -57,7 +57,7 @@ class SimMdns:
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
         if self._own is not None:
-            raise Misuse("this browser is already started")
+            raise Misuse("mDNS discovery is already started")
         rng = self.process.stream("mdns")
         instance = rng.randbytes(16).hex()  # new at each start, so that no cache hides it
         self._own = Service(announcement.mesh_tag, bytes(announcement.node), announcement.port, instance)

@@ -133,7 +133,7 @@ class Disk:
         if directory is None:
             return SimStorage(self, "", {}, is_persistent=False)
         if directory in self._open:
-            raise StorageInUse(f"another node of this machine holds {directory}")
+            raise StorageInUse(f"the data directory {directory} is in use by another node of this machine")
         storage = SimStorage(self, directory, self._directories.setdefault(directory, {}), is_persistent=True)
         self._open[directory] = storage
         return storage

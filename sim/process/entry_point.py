@@ -40,7 +40,10 @@ def entry_point(
         raise TypeError(f"a host calls its function at each start: pass {main.__name__}, not {main.__name__}()")
     if callable(main):
         if reloaded or shared:
-            raise ValueError('a function shares all modules with the test: name it as "module:function"')
+            raise ValueError(
+                "reload and share do not apply to a function, which shares all modules with the test: name it as "
+                '"module:function"'
+            )
         return EntryPoint(getattr(main, "__name__", "main"), partial(_call, main), None)
     name = os.fspath(main)
     if name.endswith(".py") or not isinstance(main, str):

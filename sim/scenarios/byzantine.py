@@ -129,7 +129,7 @@ def contradiction(world: World) -> None:
             raise Violated(f"{name} got {max(forks.values())} fork events for one log")
     after = [_read_from_forks(reader, reports) for reader in readers]
     if before != after:
-        raise Violated(f"of forked logs {before} messages were read, and later {after}")
+        raise Violated(f"messages from forked logs are still delivered: the count rose from {before} to {after}")
     for reader in readers:
         if missed := published - set(reader.bodies):
             raise Violated(f"{reader.node.name} misses {len(missed)} messages of honest nodes")
@@ -192,7 +192,7 @@ def quarrel(world: World) -> None:
         total = _write(world, 20, pause_s=1.0)
         made = sum(path.dials for path in paths) - before
         if made > 80:
-            raise Violated(f"{made} links in 20 s between two that disagree")
+            raise Violated(f"too little backoff: {made} links in 20 s with a node that violates the protocol")
         a_and_b = [node.node.counter("n").value for node in world.nodes[:-1]]
         assert a_and_b == [total, total]
     _honest_agree(world, liar.name, total)
@@ -222,7 +222,7 @@ def end_of_time(world: World) -> None:
     clock_ms = a.node.space()._doc.hlc.now >> 16  # the low bits are the logical counter
     implied_epoch_ms = clock_ms - world.now * 1000
     if implied_epoch_ms * 1e6 > EPOCH + HOUR_NS:
-        raise Violated("an honest clock followed a stamp that is far ahead of its wall clock")
+        raise Violated("an honest node's hybrid clock followed a timestamp far ahead of its wall clock")
     total = _write(world, 10)
     b.crash()
     b.restart()

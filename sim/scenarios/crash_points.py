@@ -42,4 +42,4 @@ def crash_points(world: World) -> None:
     workload.losses.take_back()
     world.run_until(quiet, within=20.0)
     workload.check_end()
-    assert fired, "no point was passed"
+    assert fired, "no crash point was reached"

@@ -48,7 +48,7 @@ class FlushedWrites:
         """Check that all members hold the writes of the last generation, and nothing older."""
         drops = {known_drops(node) for node in self.world.nodes}
         if len(drops) != 1:
-            raise Violated(f"members know of {sorted(drops)} drops")
+            raise Violated(f"members disagree on how often the space was dropped: {sorted(drops)}")
         (last,) = drops
         for node in self.world.nodes:
             held = set(node.node.space(SPACE).set("s"))

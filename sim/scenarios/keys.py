@@ -70,5 +70,5 @@ def keys(world: World) -> None:
     world.run_until(lambda world: not asking and bookings.delivered(world), within=SETTLE_WITHIN_S)
     world.run_for(5.0)
     bookings.check()
-    assert bookings.repeats, "nobody asked again"
+    assert bookings.repeats, "no request was retried"
     world.found(f"{len(bookings.answers)} answered, {bookings.repeats} of them again")

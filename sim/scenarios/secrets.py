@@ -42,7 +42,7 @@ def change_secret(world: World, node: SimNode, secret: str) -> None:
 def check_vectors(nodes: list[SimNode]) -> None:
     """Raise ``Violated`` if these converged nodes have different digests of their logs. Repair would never end."""
     if len({node.inside.stack.logs.digest() for node in nodes}) > 1:
-        raise Violated("equal states, and unequal vectors")
+        raise Violated("the nodes have equal states, but different digests of their logs")
 
 
 @scenario(nodes=4, seeds=range(200), config=COMPACTING)

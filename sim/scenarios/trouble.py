@@ -44,7 +44,7 @@ def freeze(world: World) -> None:
     world.run_for(7.5)
     others[0].node.counter("n").increment()
     states = {member.state for other in others for member in other.node.members() if member.name == frozen.name}
-    assert states == {"down"}, f"a frozen node is {states}"
+    assert states == {"down"}, f"unexpected member states for a frozen node: {states}"
     world.run_until(everybody_sees_everybody, within=15.0)
     world.run_until(converged, within=10.0)
 
@@ -152,4 +152,4 @@ def torn_journal(world: World) -> None:
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(converged, within=20.0)
     if any(member.node.counter("n").value < promised for member in world.nodes):
-        raise Violated(f"{promised} were promised: {[member.node.counter('n').value for member in world.nodes]}")
+        raise Violated(f"{promised} were flushed, got {[member.node.counter('n').value for member in world.nodes]}")

@@ -41,7 +41,7 @@ def read(stream: BytesIO) -> Any:
             return [read(stream) for _ in range(int(text))]
         case "%":
             return {str(read(stream)): read(stream) for _ in range(int(text))}
-    raise ValueError(f"not a value of the Redis protocol: {line[:20]!r}")
+    raise ValueError(f"malformed Redis protocol data: {line[:20]!r}")
 
 
 def _read_string(stream: BytesIO, size: int) -> str | bytes:

@@ -102,7 +102,7 @@ class Installation:
         self._gateway: Gateway | None = None
         self._is_empty = True
         self._library: Path | None = None
-        self._why_no_clock = "it did not load the library that sets its clock"
+        self._why_no_clock = "the server did not load the library that sets its clock"
         with world.loop.outside():
             self._scratch = server._prepare(world)
             server._installations.append(self)

@@ -170,7 +170,6 @@ class Kernels:
         network.on_process_end.append(self._on_process_end)
 
     def current_machine(self) -> Machine:
-        """The machine of the calling code."""
         owner = OWNER.get()
         return owner.machine if isinstance(owner, Process) else self._outsider
 

@@ -145,7 +145,7 @@ def group() -> None:
     help=f"Inject only this kind; may be repeated. Default: all but {', '.join(ON_REQUEST)}.",
 )
 @click.option(
-    "--isolated", is_flag=True, help="Make each start a whole process, and also try SIGTERM and thread races."
+    "--isolated", is_flag=True, help="Simulate each start as a new process, and test SIGTERM and thread races."
 )
 @click.option("--shared-files", is_flag=True, help="Let all machines and runs read and write the real files.")
 @click.option("--jobs", type=click.IntRange(1), default=None, help="The number of processes; default: one per core.")
@@ -265,7 +265,7 @@ def replay(file: str, trace: Path | None, report: Path | None, as_json: bool) ->
         elif outcome.broke == recorded:
             say("the same run to the byte, and to its last random draw")
         elif outcome.broke.where == recorded.where:
-            say("the same failure after other events: the code has changed since the recording", err=True)
+            say("the same failure, but with a different trace: the code has changed since the recording", err=True)
         else:
             say(f"a different failure; the recorded one was: {recorded.text}", err=True)
     _show(scenario, outcome, took, f"gossamer sim replay {file}", as_json, trace, report)

@@ -206,7 +206,8 @@ def test_every_error_keeps_its_class_text_and_fields() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "words"), [({"secret": "another secret"}, "its secret is different"), ({"mesh": "m"}, "another mesh")]
+    ("options", "words"),
+    [({"secret": "another secret"}, "node's secret is different"), ({"mesh": "m"}, "another mesh")],
 )
 def test_a_refusal_is_raised_at_once_with_its_cause(world: World, members, options, words) -> None:
     began = world.now

@@ -271,7 +271,7 @@ def test_what_was_handed_back_is_neither_there_nor_handed_back_again() -> None:
         a.crash()
         a.restart()
         assert set(a.node.set("all")) == set()
-        with pytest.raises(Violated, match=r"reported as lost, though the application has seen it: .'n1-2'"):
+        with pytest.raises(Violated, match=r"reported again after the app had cleared them: .'n1-2'"):
             losses.demand(set())
         losses.take_back()
         world.run_for(0.1)

@@ -47,7 +47,7 @@ def test_seeds_are_chosen_on_the_command_line_and_a_failure_says_how_to_see_it_a
     result = run(pytester, "--sim-seeds", "4")
     result.assert_outcomes(passed=6, failed=3)
     result.stdout.fnmatch_lines([
-        "replay: gossamer sim run test_theirs.py::story --seed 1  # and 1 seeds more",
+        "replay: gossamer sim run test_theirs.py::story --seed 1  # and 1 more",
         "replay: pytest test_theirs.py::test_fixture --sim-seed 2",
     ])  # fmt: skip
 

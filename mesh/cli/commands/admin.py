@@ -52,11 +52,11 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, d
     with client_of(data, key.mesh, is_any=True) as client:
         held = client.ask("trust.statements")
         if held["statements"][0] != key.charter:
-            raise ControlError("this key and the node belong to different meshes", "check --key and --data")
+            raise ControlError("the admin key and the node belong to different meshes", "check --key and --data")
         trust = Trust(key.charter, had_secret=held["had_secret"])
         trust.add([*held["statements"], *key.chain])
         if not key.is_spare and key.id not in trust.admins:
-            raise ControlError("this key was replaced", "use the one that `gossamer admin replace` wrote")
+            raise ControlError("this admin key was replaced", "use the one that `gossamer admin replace` wrote")
         try:
             yield client, trust, held
         except ValueError as wrong:
@@ -145,8 +145,8 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
     with administer(spare_key, data) as (client, trust, held):
         if (absent := sorted({*held["absent"], *held["left"]})) and not force:  # one that left may have run since
             why = (
-                f"unreachable: {', '.join(absent)}. What only they know would be undone: invitations, grants, "
-                "revocations, and the privacy of namespaces"
+                f"unreachable: {', '.join(absent)}. Changes that only these members know of would be undone: "
+                "invitations, grants, revocations, and the privacy of namespaces"
             )
             raise ControlError(why, "start them, revoke those that will not return, or add --force")
         key, statements = spare_key.replace_admins(trust, _entropy)
@@ -242,7 +242,7 @@ def invite(
     from mesh.cli.input.key_files import read_key
 
     if not is_name(name):
-        raise click.BadParameter(f"it must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
+        raise click.BadParameter(f"the name must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
     is_default = click.get_current_context().get_parameter_source("expires") is click.core.ParameterSource.DEFAULT
     valid_ms = None if is_default else read_duration_ms(expires, "--expires")
     key = read_key(key_file, mesh)
@@ -311,7 +311,7 @@ def revoke(
         )
     report_absent([each for each in held["absent"] if unused or each != member])
     if trust.is_mixed:
-        complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
+        complain("the secret still lets the member join with a new key", f"gossamer admin close --key {key_file}")
 
 
 def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: bool) -> None:
@@ -351,7 +351,7 @@ def _replica_id(name: str, trust: Trust, client: Any) -> str | None:
     rows = [row for row in client.ask("members") if row["name"] == name and row["id"] in replicas]
     if len(rows) > 1:
         listed = ", ".join(f"{row['id'][:8]} ({row['state']})" for row in rows)
-        raise Misused(f"several replicas are called {name}; nothing was revoked", f"give an id: {listed}")
+        raise Misused(f"several replicas are called {name}; nothing was revoked", f"give the id of one: {listed}")
     return rows[0]["id"] if rows else None
 
 
@@ -359,7 +359,7 @@ def _report_open_invitation(trust: Trust, revoked: NodeId) -> None:
     invitation = trust.invitation_of(revoked)
     if trust.invitees[revoked].is_replica and not trust.cutoffs(invitation):
         complain(
-            "its invitation still admits new replicas",
+            "the revoked replica's invitation still admits new replicas",
             f"if that has leaked: gossamer revoke {shlex.quote(invitation.name)} --unused, and then invite them again",
         )
 
@@ -385,7 +385,7 @@ def _resolve(member: str, trust: Trust) -> str | NodeId:
         return member
     keys = _keys_with_id(member, trust)
     if len(keys) > 1:
-        raise Misused(f"several ids begin with {member}", "give the whole id: gossamer admin list --json")
+        raise Misused(f"several member ids begin with {member}", "give the whole id: gossamer admin list --json")
     if not keys:
         remedy = f"{choices(member, names, 'members')}. If it has not joined yet, add --unused"
         if trust.rights(member):

@@ -35,7 +35,7 @@ def announce(losses: Sequence[str], risk: str = "this can lose data") -> None:
     """Print ``losses``. Exit after a dry run, or if the user does not confirm."""
     ctx = click.get_current_context()
     if is_dry_run():
-        text = "\n".join(map(escape, losses)) or "no loss was found"
+        text = "\n".join(map(escape, losses)) or "no data loss was found"
         Output(json=ctx.params["as_json"]).value({"losses": [*losses]}, text)
         ctx.exit(0)
     for loss in losses:

@@ -46,7 +46,7 @@ def _named(patterns: dict[str, Any]) -> list[tuple[Kind, str]]:
 
 def _check(text: str, what: str) -> None:
     if not 0 < len(text) <= PATTERN_CHARS_MAX or not text.isprintable():
-        raise click.BadParameter(f"it must have 1 to {PATTERN_CHARS_MAX} printable characters", param_hint=what)
+        raise click.BadParameter(f"the value must have 1 to {PATTERN_CHARS_MAX} printable characters", param_hint=what)
 
 
 def _valid(trust: Trust, name: str) -> list[Right]:
@@ -130,15 +130,17 @@ def give(
     if trust.named(name).is_revoked:
         complain(f"{name} is revoked", "its grants apply when it is invited again")
     elif "*" in name:
-        complain(f"this applies only to the exact name {name!r}", "give the grant to each name")
+        complain(f"this grant applies only to the exact name {name!r}", "give the grant to each name")
     elif not trust.keys(name) and (shared := _name_of_replicas(trust, name)):
-        complain(f"if {name} is a replica, this does not apply to it", f"give the grant to all of them, as {shared}")
+        complain(
+            f"if {name} is a replica, this grant does not apply to it", f"give the grant to all of them, as {shared}"
+        )
     elif all(each.name != name for each in trust.invitees.values()):
         complain(f"no member or client is called {name} yet", "that is expected for a gateway or dashboard user")
     if read_only:
         _report_role(trust, name, named)
     if read_only and any((*each, "write") in held for each in named):
-        complain(f"{name} still has the grant to write", "withdraw that first, then give this again")
+        complain(f"{name} still has the grant to write", "withdraw that grant first, then repeat this command")
     elif read_only:
         _report_overlaps(trust, name, named, "write")
 

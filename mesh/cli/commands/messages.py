@@ -19,7 +19,7 @@ _key_option = click.option(
 
 
 _priority_option = click.option(
-    "--priority", type=click.Choice(("high", "normal", "low")), default="normal", help="High goes first, low last."
+    "--priority", type=click.Choice(("high", "normal", "low")), default="normal", help="Priority of the message."
 )
 
 
@@ -27,7 +27,7 @@ _priority_option = click.option(
 @click.argument("to")
 @click.argument("value")
 @click.option("--ack", is_flag=True, help="Wait until the handler has succeeded, at most --ttl (default 10) seconds.")
-@click.option("--durable", is_flag=True, help="Store it on disk, and send it until it has been handled.")
+@click.option("--durable", is_flag=True, help="Store the message on disk, and resend it until it has been handled.")
 @click.option(
     "--ttl", type=click.FloatRange(min=0.001, max=10**9), default=None, help="Seconds after which the message expires."
 )
@@ -184,7 +184,7 @@ def pending_letters(action: str, to: str | None, data: Path | None, mesh: str | 
 @command("dead-letters")
 @click.argument("action", type=click.Choice(("list", "redeliver")), default="list")
 @click.argument("letter", metavar="[ID]", required=False)
-@click.option("--to", default=None, help="Send it to this member instead.")
+@click.option("--to", default=None, help="Redeliver the message to this member instead.")
 @node_options
 def dead_letters(
     action: str, letter: str | None, to: str | None, data: Path | None, mesh: str | None, as_json: bool

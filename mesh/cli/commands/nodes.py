@@ -65,7 +65,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     "--not-alone",
     is_flag=True,
     envvar="GOSSAMER_NOT_ALONE",
-    help="The mesh exists: never act as a mesh of one, and wait for absent members that may know a task's key.",
+    help="The mesh already exists: never act as its only member, and wait for members that may know a task's key.",
 )
 @click.option(
     "--no-keeper",

@@ -61,7 +61,7 @@ def pair(
     from mesh.transport.system_env import SystemEnv
 
     if not is_name(name):
-        raise click.BadParameter(f"it must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
+        raise click.BadParameter(f"the name must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, _, _):
         invite = key.invite(name, role, now_ms(), SystemEnv.entropy)

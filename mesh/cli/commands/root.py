@@ -94,7 +94,7 @@ def _add_core_commands() -> None:
     gossamer.add_lazy("table", summary, lambda: import_module("mesh.cli.commands.tables").table)
     summary = "Run a SELECT over the tables of a space, in the dialect of SQLite."
     gossamer.add_lazy("sql", summary, lambda: import_module("mesh.cli.commands.sql").sql)
-    summary = "Run the same nodes in a simulated world that obeys a seed."
+    summary = "Test nodes and apps in a deterministic simulation with injected faults."
     gossamer.add_lazy("sim", summary, lambda: import_module("sim.tools.cli").group)
 
 

@@ -80,7 +80,7 @@ def import_(
     from mesh.cli.input.table_upload import TableUpload, explaining_disk_errors, look_up, seekable
 
     if not name or is_reserved(name):
-        raise click.BadParameter("it is empty, or reserved for gossamer", param_hint="NAME")
+        raise click.BadParameter("the table name is empty, or reserved for gossamer", param_hint="NAME")
     if update and id_name is None:
         raise click.UsageError("--update needs --id, to find the records")
     try:

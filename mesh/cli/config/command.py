@@ -36,7 +36,7 @@ def config_options(function: F) -> F:
         "assignments",
         metavar="KEY=VALUE",
         multiple=True,
-        help="Set any key of that file, such as state.blob_bytes_max=20GiB. May be repeated.",
+        help="Set any configuration key, such as state.blob_bytes_max=20GiB. May be repeated.",
     )(function)
     return click.option(
         "--config",

@@ -49,7 +49,7 @@ class Configuration:
         entries: dict[str, ConfigEntry] = {}
         for key, entry in self._known(from_file(self.file) if self.file else ()):
             if key in entries:
-                raise Misused(f"{entry.place} sets the same as {entries[key].key}", "remove one of them")
+                raise Misused(f"{entry.place} sets the same key as {entries[key].key}", "remove one of them")
             entries[key] = entry
         return entries | self._overrides
 

@@ -40,7 +40,7 @@ class PathName(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "":  # a variable of the shell that is not set; it would be the current folder
-            self.fail("it is empty", param, ctx)
+            self.fail("the path is empty", param, ctx)
         return super().convert(os.path.expanduser(value), param, ctx)  # noqa: PTH111 - stays as it is without a home
 
 
@@ -82,7 +82,7 @@ def node_options(function: F) -> F:
     """Add the options that select a running node and the output format."""
     function = _with_configured_node(function)
     function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
-    function = click.option("--mesh", default=None, help="Only a node of this mesh.")(function)
+    function = click.option("--mesh", default=None, help="Consider only the nodes of this mesh.")(function)
     return click.option(
         "--data",
         type=PathName(),
@@ -94,7 +94,6 @@ def node_options(function: F) -> F:
 
 
 def invite_option(function: F) -> F:
-    """Add the option that gives a node its invitation."""
     return click.option(
         "--invite",
         metavar="TEXT|FILE",
@@ -105,7 +104,6 @@ def invite_option(function: F) -> F:
 
 
 def log_format_option(function: F) -> F:
-    """Add the option that selects the format of a node's output."""
     return click.option(
         "--log-format",
         type=click.Choice(("text", "json"), case_sensitive=False),
@@ -127,11 +125,11 @@ def write_options(function: F) -> F:
     )(function)  # fmt: skip
     function = click.option(
         "--disks", type=click.IntRange(min=1, max=1000), default=None, metavar="N",
-        help="Wait until N different machines have it on disk. Implies --confirm quorum, unless that names a level.",
+        help="Wait until N machines have the write on disk. Implies --confirm quorum, unless that names a level.",
     )(function)  # fmt: skip
     function = click.option(
         "--confirm", type=click.Choice(("one", "quorum", "all")), default=None,
-        help="Wait until other members have it on disk, too.",
+        help="Wait until other members also have the write on disk.",
     )(function)  # fmt: skip
     return space_option(node_options(function))
 

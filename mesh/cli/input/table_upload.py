@@ -41,7 +41,7 @@ def seekable(file: Path) -> Iterator[IO[bytes]]:
             while block := stream.read(BLOCK_BYTES):
                 copy.write(block)
                 if copy.tell() > PIPE_BYTES_MAX:
-                    raise BadFile([Problem(f"it has more than {PIPE_BYTES_MAX >> 30} GiB", "split it")])
+                    raise BadFile([Problem(f"the input is larger than {PIPE_BYTES_MAX >> 30} GiB", "split it")])
             yield copy
 
 
@@ -90,11 +90,11 @@ class TableUpload:
         except ConnectionLost as lost:
             if self._stage == "sending" or request["dry_run"]:
                 raise ConnectionLost(lost.text, "nothing was written; start the node, and import again") from None
-            remedy = "it may have some or all of the rows. With --id, import again; without it, check the table first"
+            remedy = "some or all rows may be stored. With --id, import again; without it, check the table first"
             raise ConnectionLost(lost.text, remedy) from None
         if refused := dict(answer.get("refused", ())):
             rows = self._content.rows_of(refused)
-            problems = [Problem(text, "make it smaller", rows.get(index, 0)) for index, text in refused.items()]
+            problems = [Problem(text, "make the record smaller", rows.get(index, 0)) for index, text in refused.items()]
             raise BadFile(problems, len(problems), self._content.unit)
         # A node of 0.5 does not report which of these fields had other values.
         return answer | {"reset": answer.get("reset", absent if answer["replaced"] else [])}

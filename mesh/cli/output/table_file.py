@@ -62,7 +62,7 @@ class TableFile:
 
     def _plain(self, stored: Value) -> Value:
         if type(stored) is not dict:
-            raise InvalidValue("it is a single value, and has no fields")
+            raise InvalidValue("the record is a single value, and has no fields")
         unknown = stored.keys() - self._known
         if self._model is None:
             if unknown:

@@ -12,7 +12,7 @@ def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> 
     """Raise ``Misused`` if the running node's settings are not enough to join, because an invitation is needed."""
     if invitation.get("needs_invite") and invite is None:
         raise Misused(
-            f"a {what} is a member, and this mesh admits only by invitation", "give it its own invitation with --invite"
+            f"a {what} joins as a member, and this mesh is invitation-only", "give it its own invitation with --invite"
         )
 
 

@@ -25,7 +25,7 @@ ADDRESSES_MAX = 64  # addresses that are dialled; any host of the network can an
 UNREAD_MAX = 2  # a member sends one message at a time, and perhaps a refusal after it
 REPORTED_MAX = 4  # members that an error names
 
-NEW_CODE = "get a new one on the member: gossamer pair"
+NEW_CODE = "get a new code on the member: gossamer pair"
 # Keyed by the reason code. If several members have refused, they are reported in this order.
 CAUSES = {
     "unrelated": (
@@ -35,7 +35,7 @@ CAUSES = {
         "If this node is of that mesh already, leave out --pair, or add --merge if the secret has changed",
     ),
     WRONG_CODE: ("the code is wrong: {address} shows another", "check the digits; tries left: {tries_left}"),
-    "used": ("the code of {address} was already used, and is good for one machine", NEW_CODE),
+    "used": ("the code of {address} was already used; each code pairs only one machine", NEW_CODE),
     "no-tries": ("the code of {address} was cancelled after three failed tries", NEW_CODE),
     "expired": ("the code of {address} has expired after ten minutes", NEW_CODE),
     "withdrawn": ("the code of {address} was withdrawn, since its `gossamer pair` has ended", NEW_CODE),

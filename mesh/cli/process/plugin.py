@@ -57,7 +57,6 @@ def installed_plugins() -> list[type[Plugin]]:
 
 
 def options_of(plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:
-    """Add the options of ``plugins`` to a command."""
     return with_options([option for plugin in plugins for option in plugin.options])
 
 

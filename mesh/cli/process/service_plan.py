@@ -32,7 +32,7 @@ PROGRAM = (sys.executable, "-P", "-m", "gossamer")
 INHERITED = re.compile(r"PATH|PYTHONPATH|GOSSAMER_\w+_PASSWORD")
 REFUSED = {
     "pair_code": ("--pair", "pair first, with `gossamer up --pair CODE`"),
-    "invite": ("--invite", "start the node once with it; afterwards it needs none"),
+    "invite": ("--invite", "start the node once with the invitation; later starts do not need it"),
     "paired": ("--paired", "leave it out: the service is this machine's node itself"),
     "is_checked": ("--check", "use `gossamer service install --print`"),
 }

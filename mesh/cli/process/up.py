@@ -186,7 +186,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         except CrdtError as failed:  # the data is intact according to its digest, but cannot be decoded
             raise ControlError(
                 f"data directory {data}: {failed}",
-                "another version of gossamer wrote it: use that version, or an empty --data; members send the state",
+                "another version of gossamer wrote this directory: use that version, or an empty --data to fetch the "
+                "state from other members",
             ) from failed
         except AdapterError as failed:
             raise Misused(failed.reason, failed.remedy) from None
@@ -275,7 +276,7 @@ def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple
     if isinstance(failed, socket.gaierror):
         return f"cannot listen at {options.listen}: no such host", "give an address of this machine, or *:PORT for all"
     if failed.errno == errno.ENETDOWN:
-        return str(failed.strerror), "activate one: ip link set lo up"
+        return str(failed.strerror), "activate a network interface: ip link set lo up"
     return f"cannot start in {data}: {failed.strerror or failed}", "check its owner and permissions, or use --data"
 
 

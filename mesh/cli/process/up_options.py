@@ -83,7 +83,6 @@ class UpOptions:
         return options
 
     def with_arguments(self, **arguments: Any) -> UpOptions:
-        """These options with further arguments of ``Node``."""
         return replace(self, node_arguments={**self.node_arguments, **arguments})
 
 

@@ -159,7 +159,7 @@ class TaskImport:
 
     def _waits_for(self, what: str) -> KeepersUnreachable:
         error = KeepersUnreachable(self._id, [*map(NodeId, self._members.away())])
-        error.args = (f"the task {self._id} is of an earlier release, and its import waits for {what}. Try again then",)
+        error.args = (f"the task {self._id} is from an older release; its import waits for {what}. Try again later",)
         return error
 
     def _has_waited(self, obstacle: object, seconds: float) -> bool:

@@ -16,10 +16,10 @@ DIAL_S = 5.0  # timeout for dialing one address, and again for its handshake
 NEXT_S = 0.25  # the next address is tried after this time, while the others go unanswered (RFC 8305)
 
 REMEDIES = {  # for refusals that a retry does not change
-    "wrong-mesh": "it belongs to another mesh; give the name of that one",
-    "wrong-secret": "its secret is different, or only one side has a secret",
-    "wrong-version": "it runs a release without clients; upgrade it, or name another member",
-    "not-invited": "not invited: only one of the two has an invitation; give the line from `gossamer invite`",
+    "wrong-mesh": "the node belongs to another mesh; give the name of that mesh",
+    "wrong-secret": "the node's secret is different, or only one side has a secret",
+    "wrong-version": "the node's release does not support clients; upgrade it, or name another member",
+    "not-invited": "not invited: only one side has an invitation; give the line from `gossamer invite`",
     "expired": "expired: the invitation was not used in time, or no node with the role admin renews certificates",
     "revoked": "the invitation was revoked; ask for a new one",
     "bad-certificate": "a certificate is not valid; use the invitation as `gossamer invite` printed it",
@@ -54,7 +54,7 @@ async def dial_any(
             is_linked = True
             for each in attempts:
                 each.cancel()
-            failures[address] = Failure("it ended the connection; it may be stopping, or have too many clients")
+            failures[address] = Failure("the node closed the connection; it may be stopping, or have too many clients")
             on_link(outcome)
         changed.set()
 

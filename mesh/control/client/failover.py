@@ -337,9 +337,9 @@ class Failover:
             async for plain in channel:
                 changes: Changes = from_plain(plain, Changes)
                 if changes.is_outdated:
-                    raise MeshError(f"its release is too old: {WrongVersion.remedy}")
+                    raise MeshError(f"the member's release is too old: {WrongVersion.remedy}")
                 if changes.is_revoked and not is_chosen:
-                    raise MeshError("it was revoked")
+                    raise MeshError("the member was revoked")
                 stronger = [] if is_chosen else changes.stronger
                 self.is_member_revoked = changes.is_revoked
                 if self._session is not session:

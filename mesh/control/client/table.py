@@ -340,7 +340,7 @@ class ClientTable(Generic[Record]):
                         return await channel.answer()
                     except Lost as lost:
                         if lost.was_sent:
-                            advice = "It may or may not be written. Read the table before you repeat it"
+                            advice = "The write may or may not have been applied. Read the table before you retry it"
                             raise AnswerLost(member_of(channel), f"{self._key}.{action}", advice) from None
                         raise
 

@@ -54,7 +54,7 @@ class QuotaChecker:
             self._taken.popleft()
         if len(self._taken) > self.limit:
             within = "" if self._per is None else f" in {self._per:g} s"
-            raise Violated(f"{len(self._taken)} units of {self.limit} were taken{within}")
+            raise Violated(f"quota exceeded: {len(self._taken)} units of {self.limit} were taken{within}")
 
     @contextmanager
     def holding(self, process: str) -> Iterator[None]:

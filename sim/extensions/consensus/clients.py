@@ -34,7 +34,7 @@ class FencedResource:
         if lease.lost.is_set():
             return  # its holder was frozen
         if self._lease is not None and (self._lease.remaining or lease.token <= self._lease.token):
-            raise Violated(f"{lease} was granted after {self._lease}")
+            raise Violated(f"lock safety: {lease} was granted after {self._lease}")
         self._lease = lease
 
     def accepts(self, token: int) -> bool:

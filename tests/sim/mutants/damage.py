@@ -42,7 +42,7 @@ def damage_in_silence() -> Iterator[None]:
         yield
 
 
-@mutant("last-copies-rot", 3, by="though the application has seen it")
+@mutant("last-copies-rot", 3, by="after the app had cleared them")
 def stuck_writes_never_forgotten() -> Iterator[None]:
     """What waits behind a damaged record is listed as lost for ever (the bug that ``Losses`` found)."""
 

@@ -133,7 +133,7 @@ def losses_not_counted() -> Iterator[None]:
         yield
 
 
-@mutant("topics", 2, by="as dropped of")
+@mutant("topics", 2, by="as dropped, but")
 def losses_counted_twice() -> Iterator[None]:
     """What a node missed for good is told to its readers, and told again."""
     lose = TopicReaders.lose

@@ -89,7 +89,7 @@ def torn_transaction() -> Iterator[None]:
         yield
 
 
-@mutant("chaos", 3, by="had seen the same operations and held")
+@mutant("chaos", 3, by="had seen the same operations, but had the digests")
 def clock_runs_ahead_of_its_state() -> Iterator[None]:
     """The last operation of what another wrote is performed on the next turn of the loop: its clock says it was."""
     admit = Document._admit

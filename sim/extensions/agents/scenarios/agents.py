@@ -119,6 +119,6 @@ def agents(world: World) -> None:
     if twice := [slot for slot, runs in RUNS.items() if runs > 1]:
         raise Violated(f"calls that must not be repeated ran twice: {twice[:5]}")
     if taken > UNITS:
-        raise Violated(f"{taken} units of {UNITS} were taken")
+        raise Violated(f"quota exceeded: {taken} units of {UNITS} were taken")
     counts = f"{answered['double']} doubled, {len(RUNS)} booked, {taken} units taken"
     world.found(f"{counts}; refused: {dict(refused)}, {lost} lost before the last restarts")

@@ -243,5 +243,5 @@ def private_namespace(world: World) -> None:
     office.check_work()
     for member in office.outside:
         if leaked := office.tap.kinds(member.name, since=ROUNDS // 2 if member is removed else 0):
-            raise Violated(f"{member.name} has got these kinds of private values: {', '.join(sorted(leaked))}")
+            raise Violated(f"private values of these kinds leaked to {member.name}: {', '.join(sorted(leaked))}")
     world.found(f"{len(office.tasks)} tasks and {len(office.blobs)} blobs stayed private")
