@@ -75,7 +75,7 @@ def test_one_warning_at_one_deadline_lists_all_that_is_left(world: World, caplog
         world.run_until(lambda: reports(caplog), within=1.5)
         world.run_until(stop.done)
     (report,) = reports(caplog)
-    for kind in ("1 tasks", "1 of its blobs", "space 'orders'", "7 units of the quota", "its archive"):
+    for kind in ("1 tasks", "1 of this node's blobs", "space 'orders'", "7 units of the quota", "this node's archive"):
         assert kind in report
     leaving.exit()
     leaving.restart()

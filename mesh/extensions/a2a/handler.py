@@ -214,8 +214,7 @@ class Handler(RequestHandler):
         if id.startswith(PREFIX):
             await self._streams.task(info_of(context).access.scope, id)
             raise UnsupportedOperationError(
-                f"the task {id} is the stream of a capability, which supports only GetTask, SubscribeToTask and "
-                "CancelTask"
+                f"the task {id} is the stream of a capability: it can only be read, subscribed to or canceled"
             )
         task = await self._tasks.named(info_of(context), id)
         context.state[TASK] = task.id

@@ -121,9 +121,7 @@ class Push:
                 return True
             except (httpx.HTTPError, NotAllowed) as failed:
                 if pause is None or isinstance(failed, NotAllowed):
-                    log.warning(
-                        "a push notification for the task %s to %r was given up: %s", config.task_id, config.url, failed
-                    )
+                    log.warning("a webhook of the task %s to %r was given up: %s", config.task_id, config.url, failed)
                     break
                 await asyncio.sleep(pause)
         return False

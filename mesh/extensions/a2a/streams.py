@@ -219,9 +219,7 @@ class StreamsExtension(Extension):
                         received.clear()
                         yield getattr(event, event.WhichOneof("payload"))
             except NoHandler:
-                raise UnsupportedOperationError(
-                    f"the task {id} runs at an older gateway, which cannot share its stream: read it with GetTask"
-                ) from None
+                raise UnsupportedOperationError(f"the task {id} is at an older gateway: get it instead") from None
             finally:
                 await pieces.aclose()
 

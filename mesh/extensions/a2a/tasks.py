@@ -139,9 +139,7 @@ class Tasks:
             try:
                 await task.note(ENVELOPE, envelope_of(params, context))
             except MeshError as failed:
-                log.warning(
-                    "the executor of the task %s receives the cancel request without its metadata: %s", task.id, failed
-                )
+                log.warning("the executor of the task %s gets a cancel without its metadata: %s", task.id, failed)
         with a2a_errors(TaskNotCancelableError), as_caller:
             await task.cancel(by=info.caller.name)
         with suppress(TimeoutError, MeshError):

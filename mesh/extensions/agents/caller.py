@@ -557,9 +557,7 @@ class Answers:
                 case [None, saved] if conversation is not None:
                     conversation.saved = saved
                 case _:
-                    raise HandlerFailed(
-                        self._offer[0], self._offer[2].name, "malformed item in the agent's response stream"
-                    )
+                    raise HandlerFailed(self._offer[0], self._offer[2].name, "malformed item in the response stream")
             return await anext(self._items), None  # there is none
         except RuntimeError:
             raise  # another read is in progress, and continues
@@ -631,9 +629,7 @@ def _result(value: Any, is_parts: bool | None, returns: Any, selector: Selector)
 def _received(transfer: Transfer, offer: Offer) -> Any:
     """Return the large result that the provider has sent ahead of its answer."""
     if transfer.results.empty():
-        raise HandlerFailed(
-            offer[0], offer[2].name, "malformed response from the agent: a large result was announced, but not sent"
-        )
+        raise HandlerFailed(offer[0], offer[2].name, "malformed response: the announced result was not sent")
     return transfer.results.get_nowait()
 
 

@@ -160,9 +160,7 @@ class Section:
             try:
                 self.entries[node] = decode(record.value)
             except msgspec.ValidationError as wrong:
-                log.warning(
-                    "the agents of %s are not listed, since their directory record is malformed: %s", node.short, wrong
-                )
+                log.warning("the agents of %s are not listed: malformed directory record: %s", node.short, wrong)
         self._on_read(node)
 
 

@@ -161,8 +161,7 @@ class Archiver:
             sent = database.sent
             if not await wait_for_event(is_done, LAST_WRITE_S) and database.sent == sent:
                 log.warning(
-                    "the archive database %s lacks this node's last rows. Other members send them, or this node "
-                    "after a restart",
+                    "%s lacks this node's last rows. Other members will send them, or this node after a restart",
                     database.url,
                 )
                 return

@@ -180,9 +180,7 @@ class Collector:
     async def _prune(self) -> None:
         while (removed := await self._local.prune(self._expired_ms(), self._bytes_max))[0]:
             remedy = f"Raise {how_to_set('archive.bytes_max')}"
-            self._losses.add(
-                removed[1], f"the node's archive was full before the database received these rows. {remedy}"
-            )
+            self._losses.add(removed[1], f"the node's archive was full before the rows were forwarded. {remedy}")
 
     async def keep_pruning(self) -> None:
         """Remove old items for as long as the node runs."""

@@ -162,10 +162,7 @@ class AuditLog:
         """What waits for the disk, and why."""
         count = self._written.last - self.head.last + len(self.pending) + self._omitted.total()
         why = self._table.fault or f"the write did not finish within {FLUSH_S:g} s"
-        return (
-            f"the audit log lacks {count} of its latest events, which wait for the disk: {why}. Repair the disk "
-            "before you stop the node"
-        )
+        return f"the log lacks {count} of its latest events, which wait for the disk: {why}. Repair it before stopping"
 
     @contextmanager
     def reading(self) -> Iterator[None]:

@@ -198,9 +198,7 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
             report = await report_of(context, id) or Report()
             member = BackupMember(name, str(id), dict(files), report.damaged_records)
             if not is_valid(member):
-                raise BackupError(
-                    "the member has files that this version does not know, so back it up through a node of its version"
-                )
+                raise BackupError("the member has files unknown to this version, so use a node of its version")
             yield member
             for left in member.files.values():
                 while left:

@@ -150,6 +150,4 @@ class BackupExtension(Extension):
         if not context.config.serve_backups:
             raise BackupError("the member's setting serve_backups is off, so back it up on its own machine")
         if context.rights.trust is None and context.node._secret is None and not context.node.is_loopback_only:
-            raise BackupError(
-                "an open mesh admits anyone, so the member does not send its private key: back it up on its own machine"
-            )
+            raise BackupError("an open mesh admits anyone, so no key is sent: back up the node on its own machine")

@@ -67,6 +67,5 @@ def _folder_for(size: int, scratch: Path) -> Path:
         if shutil.disk_usage(tempfile.gettempdir()).free >= needed:
             return Path(tempfile.gettempdir())
     raise BackupError(
-        f"the member needs {needed >> 20} MiB in its data directory or in TMPDIR: free that space, or back it up on "
-        "its own machine"
+        f"the node needs {needed >> 20} MiB free in its data directory or in TMPDIR, or a backup on its own machine"
     )

@@ -27,9 +27,7 @@ class OutputFile:
 
     def __init__(self, path: str | os.PathLike[str], *, wait: bool = True) -> None:
         if os.fspath(path).replace(os.sep, "/").endswith(("/", "/.")):  # ``Path`` drops that
-            raise IsADirectoryError(
-                errno.EISDIR, "the output path names a folder: add the name of a file", os.fspath(path)
-            )
+            raise IsADirectoryError(errno.EISDIR, "the path names a folder: add a file name", os.fspath(path))
         path = Path(path)
         self._unfinished: Path | None = None
         try:

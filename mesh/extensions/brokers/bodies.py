@@ -125,9 +125,7 @@ class Shape:
         if only is not None and "null" in only.kinds and (required or not is_empty):
             return dict.fromkeys(self._parts)
         if required:
-            raise Unusable(
-                f"the message body is {'empty' if is_empty else 'null'}, and the function needs {required!r:.200}"
-            )
+            raise Unusable(f"the body is {'empty' if is_empty else 'null'}, and the function needs {required!r:.200}")
         return None
 
     def _is_required(self, name: str) -> bool:
@@ -148,15 +146,11 @@ class Shape:
                         raise Unusable(f"the message body lacks the field {name!r}")
                 unknown = [name for name in arguments or () if name not in self._parts]
                 if unknown and all(each.get("additionalProperties") is False for each, _ in self._options):
-                    raise Unusable(
-                        f"the message body has the field {unknown[0]!r:.80}, which the function does not take"
-                    )
+                    raise Unusable(f"the body has the field {unknown[0]!r:.80}, which the function does not take")
         elif only is None and self.kinds == {"object"}:
             if not self._is_parameters or all(len(each.get("properties") or ()) != 1 for each, _ in self._options):
                 names = f"{[*self._parts]!r:.200}"
-                raise Unusable(
-                    f"the message body is not a JSON object, and the function takes named arguments: {names}"
-                )
+                raise Unusable(f"the body is not a JSON object, and the function takes named arguments: {names}")
         elif only is not None and isinstance(arguments, str | bytes) and not only.kinds & {"string", "bytes"}:
             raise Unusable("the message body is not JSON, and the function takes neither text nor bytes")
 

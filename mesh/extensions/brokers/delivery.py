@@ -60,9 +60,7 @@ class Delivery:
                 lost_workers.add(lost.worker)
                 if len(records) > 1 or len(lost_workers) > losses_max:
                     flow.set_waiting("")
-                    raise Unusable(
-                        f"{len(lost_workers)} workers ended or became unreachable while handling the message"
-                    ) from None
+                    raise Unusable(f"{len(lost_workers)} workers ended or hung while handling the message") from None
                 pause_s = while_unreached.next_s()
                 reason = str(lost)
             except (MeshError, StorageFault) as failed:

@@ -125,9 +125,7 @@ class Ends:
             raise ValueError("dead letters must go to a broker: give a URL such as redis://HOST?stream=rejected")
         dead, _ = _broker_end(rejected)
         if dead.hop == broker.hop:
-            raise ValueError(
-                f"dead letters cannot go to {broker}, which the route itself uses: name another queue, stream or topic"
-            )
+            raise ValueError(f"dead letters cannot go to {broker}, which the route itself uses: name another queue")
         return cls(broker, mesh, is_inbound, dead)
 
     def __str__(self) -> str:

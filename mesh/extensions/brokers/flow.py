@@ -154,8 +154,7 @@ class Flow(ABC):
             trouble = f"the dead-letter target refuses it: {answers[0]}" if answers[0] else ""
             if rejections % REJECTIONS_MAX == 0:
                 self.fail(
-                    f"dead letters loop back into the route: one message was rejected {rejections} times "
-                    f"({reason:.300})",
+                    f"dead letters loop back: one message was rejected {rejections} times ({reason:.300})",
                     "Name a dead-letter target that does not lead to the source of the route",
                 )
         if trouble and self.ends.is_inbound and self.ends.broker.is_durable:

@@ -282,10 +282,7 @@ class _Session:
             while job.parts and await self._deliver_part(job):
                 pass
         except MemoryError:
-            self._flow.fail(
-                "this process has too little memory for a message",
-                "Give the process more memory, or remove the message",
-            )
+            self._flow.fail("this process has too little memory for a message", "Add memory, or remove the message")
         except Exception as failed:
             log.exception("the route %s has failed", self._flow.name)
             self._flow.fail(summary(failed), "This is a bug in gossamer; please report it")
@@ -332,9 +329,7 @@ class _Session:
         """Raise ``Unusable`` if the broker reports a record as too large, or as delivered too often."""
         for record in records:
             if record.omitted_bytes:
-                raise Unusable(
-                    f"the message body of {record.omitted_bytes:,} bytes is too large, and was left in the source"
-                )
+                raise Unusable(f"the body of {record.omitted_bytes:,} bytes is too large, and was left in the source")
             if record.deliveries > self._deliveries_max:
                 raise Unusable(
                     f"the message was delivered {record.deliveries - 1} times, but the route always stopped early"

@@ -282,10 +282,7 @@ class KafkaBroker(Broker):
             except KafkaException as failed:
                 failures[at] = failed.args[0]
                 if (code := failures[at].code()) == KafkaError.MSG_SIZE_TOO_LARGE:  # the client blames the broker
-                    reason = (
-                        f"the message with its headers is too large for bytes_max={self._bytes_max}, an option of the "
-                        "URL"
-                    )
+                    reason = f"the message with headers is too large for bytes_max={self._bytes_max} in the URL"
                     failures[at] = KafkaError(code, reason)
 
     def _skip_if_new(self, partitions: Iterable[int]) -> None:

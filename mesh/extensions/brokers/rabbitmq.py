@@ -113,8 +113,7 @@ class RabbitBroker(Broker):
             if await self._is_blocked():
                 raise AdapterError(
                     "RabbitMQ blocks publishers, because it is low on memory or disk space",
-                    "Let consumers empty its queues, or give it more resources; `rabbitmq-diagnostics alarms` shows "
-                    "which",
+                    "Let consumers empty its queues, or add what `rabbitmq-diagnostics alarms` reports as low",
                 ) from None
             raise TimeoutError(f"no confirmation within {SEND_S:g} s") from None
 
@@ -144,9 +143,7 @@ class RabbitBroker(Broker):
                     elif isinstance(outcome, aiormq.DeliveryError):
                         # Later ones may have taken a freed place. They are sent again, so that the newest comes last.
                         raise BrokerFull(
-                            "a RabbitMQ queue did not take a message",
-                            "Check whether it is at its max-length",
-                            confirmed,
+                            "a queue did not take a message", "Check whether it is at its max-length", confirmed
                         )
                     elif isinstance(outcome, BaseException):
                         raise outcome

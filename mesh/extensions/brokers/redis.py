@@ -316,9 +316,7 @@ class RedisChannel(_Redis):
             commands.append(("PUBLISH", self._channel, each.body))
         receivers = (await self._run(("MULTI",), *commands, ("EXEC",)))[1::2]
         if unheard := [at for at, each in enumerate(records) if ERROR in each.headers and not receivers[at]]:
-            raise RecordsRefused(
-                dict.fromkeys(unheard, "the channel has no subscriber; a stream would keep the message")
-            )
+            raise RecordsRefused(dict.fromkeys(unheard, "the channel has no subscriber; a stream would keep it"))
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
         self._reader = await self._connect()

@@ -125,8 +125,5 @@ async def wait_for_outcome(folders: FoldersExtension, runner: NodeId, stamp: int
         if peer is not None and peer.state == "down" and context.clock() - peer.since > DOWN_S:
             return {"version": None, "error": "the runner went offline, and loads the folder when it returns"}
         if context.clock() >= deadline:
-            return {
-                "version": None,
-                "error": "the runner has not loaded the folder in time. See its log, or raise --timeout",
-            }
+            return {"version": None, "error": "it has not loaded the folder in time. See its log, or raise --timeout"}
         await folders.catalog.pause(RETRY_S)

@@ -78,9 +78,7 @@ class ConsulRegistry(Registry):
         try:
             entries = [_entry(each) for each in msgspec.json.decode(raw, type=list[_Instance])]
         except msgspec.DecodeError:
-            raise AdapterError(
-                "the server's response is not from Consul", "Give the HTTP port of a Consul agent"
-            ) from None
+            raise AdapterError("the response is not from Consul", "Give the HTTP port of a Consul agent") from None
         # Consul leaves out what a token may not read, without an error. A cluster always has a node.
         if not entries and (await self._request("GET", "catalog/nodes"))[1].strip() == b"[]":
             raise self._refusal(403, b"")

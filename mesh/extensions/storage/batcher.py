@@ -212,9 +212,7 @@ class Batcher(Generic[Q, A]):
         except MeshError as wrong:
             return [wrong] * len(requests)
         except msgspec.MsgspecError as wrong:
-            return [HandlerFailed(member, self._name, f"malformed response to a storage request: {wrong}")] * len(
-                requests
-            )
+            return [HandlerFailed(member, self._name, f"malformed storage response: {wrong}")] * len(requests)
 
     async def _request(self, member: NodeId, raw: bytes) -> Any:
         if not self._context.is_linked(member):

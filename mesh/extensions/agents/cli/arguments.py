@@ -91,9 +91,7 @@ class Input:
         if pair and takes_text and nearest(pair.name.partition(".")[0], expected.fields or ()) is None:
             # Programs pass a text such as "a=b" to a function with one parameter.
             remedy = f"write {shlex.quote(f'{only}={word}'):.200} to avoid this warning"
-            return Reading(
-                word, [(f"{what} has no field {pair.name!r}, so the whole text is passed as {only!r}", remedy)]
-            )
+            return Reading(word, [(f"{what} has no field {pair.name!r}, so the whole text goes to {only!r}", remedy)])
         value, pairs = self._split(expected, bare)
         if pairs:
             value = _with_pairs(value, pairs, expected, what)

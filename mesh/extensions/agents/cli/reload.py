@@ -177,6 +177,4 @@ class SourceSupervisor(Supervisor):
                 return True
             if process.returncode is not None and not has_failed:
                 has_failed = True
-                complain(
-                    f"the node ended with exit code {process.returncode}", "the node starts again when a file changes"
-                )
+                complain(f"the node ended with exit code {process.returncode}", "it starts again when a file changes")

@@ -95,10 +95,7 @@ def history(
     if last["next"]:
         complain(f"the list is incomplete: it has only the newest {len(rows)}", "raise --limit; --limit 0 lists all")
     if silent:
-        complain(
-            f"the list may be incomplete: no answer from {', '.join(silent)}",
-            "try again when they are reachable, since they may have further rows",
-        )
+        complain(f"the list may be incomplete: no answer from {', '.join(silent)}", "try again when they respond")
     elif not archive and not last["archives"]:
         complain("no member keeps an archive", "start one with a data directory, or with --archive URL")
     elif absence:

@@ -205,8 +205,4 @@ class FolderSupervisor(Supervisor):
 
 def _describe_exit(process: asyncio.subprocess.Process) -> str:
     code = process.returncode or 0
-    return (
-        f"the node's process was killed by signal {-code}"
-        if code < 0
-        else f"the node's process ended with exit code {code}"
-    )
+    return f"the process was killed by signal {-code}" if code < 0 else f"the process ended with exit code {code}"

@@ -299,7 +299,5 @@ def cause_of(failed: BaseException) -> str:
     """Return in one line why a server cannot be used. Libraries wrap the cause in groups and in errors of their own."""
     while isinstance(failed, BaseExceptionGroup):
         failed = failed.exceptions[0]
-    text = str(failed) or (
-        "the server did not answer in time" if isinstance(failed, TimeoutError) else type(failed).__name__
-    )
+    text = str(failed) or ("it did not answer in time" if isinstance(failed, TimeoutError) else type(failed).__name__)
     return "".join(each if each.isprintable() else " " for each in text[:PROBLEM_CHARS_MAX])

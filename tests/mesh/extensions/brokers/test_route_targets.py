@@ -97,7 +97,7 @@ def test_a_missing_body_is_named_as_the_cause(world: World, kind: str, annotatio
     queue.put(body.encode())
     route = bridge(world, one, queue, f"{kind}:order")
     world.run_until(lambda: not route.is_running, within=20)
-    assert f"the message body is {body or 'empty'}" in route.problem
+    assert f"the body is {body or 'empty'}" in route.problem
 
 
 def test_a_tombstone_may_have_a_content_type() -> None:
