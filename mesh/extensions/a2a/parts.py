@@ -27,6 +27,7 @@ EXACT = "gossamer.exact"  # data and metadata as MessagePack
 
 
 def to_a2a(part: Part) -> Any:
+    """Convert a part to its A2A form."""
     made = A2APart(filename=part.filename, media_type=part.media_type)
     metadata = dict(part.metadata)
     if metadata.pop(NOTHING, False) and part.text == "":
@@ -48,6 +49,7 @@ def to_a2a(part: Part) -> Any:
 
 
 def from_a2a(part: Any) -> Part:
+    """Convert an A2A part to a ``Part``."""
     kind = part.WhichOneof("content")
     data, metadata = _read(part)
     fields: dict[str, Any] = {"filename": part.filename, "media_type": part.media_type, "metadata": metadata}

@@ -85,6 +85,7 @@ class Backup(msgspec.Struct, frozen=True):
 
     @property
     def size(self) -> int:
+        """The total size of all members, in bytes."""
         return sum(member.size for member in self.members)
 
 
