@@ -16,11 +16,12 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 SAVED = Path(__file__).with_name("run.json")
 US = "gossamer"
-BENCHES = (
+PACKAGED = (
     "discovery", "broadcast", "replication", "join", "messages", "agents", "letters", "tasks", "consensus",
     "crdt rates states", "tables", "tables --large", "sql", "embedded registers", "sim", "size --plots docs/plots",
     "idle",
 )  # fmt: skip
+BENCHES = (*(f"gossamer.bench.{bench}" for bench in PACKAGED), "bench.cluster")
 LIBRARIES = ("eclipse-zenoh", "pyzmq", "ray", "dbos", "temporalio", "pycrdt", "loro", "simloop")
 SERVERS = ("etcd", "nats-server", "temporal")
 LOAD_MAX = 0.5
@@ -41,7 +42,7 @@ class Run:
         run = cls(_machine(), _versions(), {}, {})
         for bench in BENCHES:
             print(f"measuring: {bench}", file=sys.stderr)
-            command = [sys.executable, "-m", *f"gossamer.bench.{bench} --json".split()]
+            command = [sys.executable, "-m", *bench.split(), "--json"]
             output = subprocess.check_output(command, cwd=ROOT, text=True)
             for line in map(json.loads, re.findall(r'^\{"bench".*', output, re.MULTILINE)):
                 name = f"{line['bench']}: {line['what']}"
