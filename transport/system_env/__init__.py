@@ -242,7 +242,7 @@ class SystemEnv:
             return
         if self._closed or self._offloads >= OFFLOADS_MAX:
             raise Misuse(
-                "cannot offload work after close()" if self._closed else f"over {OFFLOADS_MAX} thread jobs are pending"
+                "cannot offload work after close()" if self._closed else f"more than {OFFLOADS_MAX} thread jobs wait"
             )
         if thread is Thread.SPARE:
             worker = self._spare_workers.pop() if self._spare_workers else WorkerThread("gossamer-spare")
