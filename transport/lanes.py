@@ -328,7 +328,7 @@ class Lanes:
     def _unpacked(self, flow: _Flow, message: bytes) -> tuple[Lane, bytes]:
         frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.receivable))
         if frame is None:
-            raise PeerFault(self._peer, f"a compressed frame is truncated or exceeds its credit ({flow.lane.name})")
+            raise PeerFault(self._peer, f"a compressed frame is malformed or exceeds its credit ({flow.lane.name})")
         flow.receivable -= len(frame)
         flow.held += len(frame)
         return flow.lane, frame

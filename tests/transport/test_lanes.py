@@ -262,11 +262,11 @@ def test_tiny_frames_count_for_what_they_cost() -> None:
         (b"\x00\x81\x80\x40" + bytes(FRAME_BYTES_MAX + 1), "frame"),
         (bytes(MESSAGE_BYTES_MAX + 1), "message"),
         (b"\x20" + PACKED, "kind"),  # control has no credit that would bound it
-        (b"\x21", "packed"),
-        (b"\x21" + PACKED[:-1], "packed"),
-        (b"\x21" + PACKED + b"x", "packed"),
-        (b"\x21" + deflated(b""), "packed"),
-        (b"\x21" + deflated(bytes(FRAME_BYTES_MAX + 1)), "packed"),
+        (b"\x21", "compressed"),
+        (b"\x21" + PACKED[:-1], "compressed"),
+        (b"\x21" + PACKED + b"x", "compressed"),
+        (b"\x21" + deflated(b""), "compressed"),
+        (b"\x21" + deflated(bytes(FRAME_BYTES_MAX + 1)), "compressed"),
         (b"\x11\x05\x21" + PACKED, "kind"),  # not alone
     ],
 )
