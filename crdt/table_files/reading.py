@@ -131,7 +131,9 @@ class ImportedTable:
         index = column_of_total(self._sheet, cells, amounts, self._header.id_index)
         if index is not None:
             remedy = "remove this row, or move it up if it is a record"
-            problems.add(Problem("the cell totals the rows above", remedy, number, self._sheet.names[index].strip()))
+            problems.add(
+                Problem("the cell is the sum of the rows above", remedy, number, self._sheet.names[index].strip())
+            )
 
     def notices(self) -> list[str]:
         """The assumptions that the user has to see. They are known after ``batches``."""

@@ -77,8 +77,8 @@ def test_the_last_row_decides_how_the_first_is_read(monkeypatch: pytest.MonkeyPa
     ("last", "text"),
     [
         (b"0;b;1", "row 11, column 'no': row 2 has the id '0' too"),
-        (b"x;Total;9", "row 11, column 'value': the cell totals the rows"),
-        (b"x;\xc3\xa9;1 \xe2\x82", "line 11: the file is UTF-8, but"),
+        (b"x;Total;9", "row 11, column 'value': the cell is the sum"),
+        (b"x;\xc3\xa9;1 \xe2\x82", "line 11: this line is not valid UTF-8"),
         (b"x;Wa\xb3\xeasa;1", "line 11: the file is not UTF-8"),
     ],
 )
