@@ -17,7 +17,7 @@ from crdt.core.value import VALUE_BYTES_MAX, unpack
 from crdt.defaults import marks
 from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content, content_of, fingerprint
 from crdt.sequence.difference import common_runs, difference
-from crdt.sequence.nested import REVIVED, mark_of
+from crdt.sequence.nested import REVIVED, marker_of
 from crdt.types.add_wins_set import Set
 from crdt.types.bounded import Bounded
 from crdt.types.counter import AMOUNT_MAX
@@ -204,7 +204,7 @@ def _insert(handle: List, start: int, elements: list[Content]) -> None:
     batch: list[bytes] = []
     size = 0
     for count, element in enumerate(elements, 1):
-        batch.append(element.value if element.kind == PLAIN else mark_of(element.store_kind))
+        batch.append(element.value if element.kind == PLAIN else marker_of(element.store_kind))
         size += len(batch[-1])
         # One operation for a batch, since each one repeats the path.
         if count == len(elements) or size > VALUE_BYTES_MAX // 8 or elements[count].kind != element.kind:
