@@ -42,7 +42,7 @@ CORES = (
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
     "transport/address.py", "transport/pairing.py", "transport/discovery/lan_multicast_core.py",
     "transport/discovery/mdns_core.py", "transport/timeouts.py",
-    "transport/link.py", "transport/opening.py", "transport/dialing/*",
+    "transport/link.py", "transport/bounded_dict.py", "transport/opening.py", "transport/dialing/*",
     "transport/compat.py", "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",

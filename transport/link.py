@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from .base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer, ignore
+from .bounded_dict import BoundedDict
 from .errors import PeerFault
 from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
@@ -100,7 +101,8 @@ class EstablishedLink:
         self.end_cause = ""  # set when it has closed; if the peer has closed it in order, this is the peer's cause
         self.probed: tuple[int, ...] = NOTHING_SENT  # ``sent`` at the last probe
         self.confirmed: tuple[int, ...] = NOTHING_SENT  # ``sent`` at the last answered probe, so all of it has arrived
-        self._probes: dict[int, tuple[int, ...]] = {}  # ``sent`` at each unanswered probe, by its number
+        # ``sent`` at each unanswered probe, by its number.
+        self._probes: BoundedDict[int, tuple[int, ...]] = BoundedDict(PROBES_MAX)
         self._is_open = True
         self._is_blocked = False  # waits for the conduit to drain
         self._closing: str | None = None  # the cause, once ``close`` was called
@@ -184,8 +186,6 @@ class EstablishedLink:
         """Record that the owner is about to send a probe, which arrives behind all that was sent so far."""
         self.probed = self.sent
         self._probes[number] = self.probed
-        if len(self._probes) > PROBES_MAX:
-            del self._probes[next(iter(self._probes))]
 
     def note_answer(self, number: int) -> None:
         """Record that the peer has answered that probe."""

@@ -15,6 +15,7 @@ from mesh.state.disk.pieces import PIECE_BYTES, PieceReader
 from mesh.state.replica.joining.chunks import Chunker
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, Env, StorageFault, Timer
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId
 
 UNUSED_NS = 30 * SECOND  # an offer ends if no request follows it within this time
@@ -73,7 +74,7 @@ class SnapshotOffers:
         self._env = env
         self._on_expired = on_expired
         self._offers: dict[NodeId, dict[str, Offer]] = {}
-        self._lists: dict[bytes, Chunks] = {}  # by the mark of the snapshot
+        self._lists: BoundedDict[bytes, Chunks] = BoundedDict(LISTS_MAX)  # by the mark of the snapshot
         self._timer: Timer | None = None
 
     def has_capacity(self, peer: NodeId) -> bool:
@@ -116,8 +117,6 @@ class SnapshotOffers:
                 yield None
             chunks = chunker.finish()
         self._lists[offer.whole.mark] = chunks
-        if len(self._lists) > LISTS_MAX:
-            del self._lists[next(iter(self._lists))]
         starts = accumulate((size for _, size in chunks), initial=0)
         offer.places = {digest: (start, size) for (digest, size), start in zip(chunks, starts, strict=False)}
         offer.chunks = chunks

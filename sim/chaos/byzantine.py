@@ -28,6 +28,7 @@ from mesh.state.base.rights import GRANT_BYTES, OWN_ENTRIES, UNLIMITED
 from mesh.state.replica.model.fork_proof import Proof
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import MILLISECOND, SECOND, Lane
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.frame import SignedFrame, parse, parse_stub, seal
 from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, SIGNATURE_BYTES, Origin
 from sim.base.faults import Fault
@@ -252,14 +253,12 @@ class _Patchable:
 def _replay(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     runtime = node.inside
     rng = world.seed.stream(f"byzantine/{node.name}")
-    received: dict[bytes, None] = {}
+    received: BoundedDict[bytes, None] = BoundedDict(REPLAYED_MAX)
     runtime.spaces.reception = _Patchable(runtime.spaces.reception)
     receive = runtime.spaces.reception.receive
 
     def listen(peer: Any, raw: bytes, done: Callable[[], None]) -> None:
         received[raw] = None
-        if len(received) > REPLAYED_MAX:
-            del received[next(iter(received))]
         receive(peer, raw, done)
 
     def resend() -> None:

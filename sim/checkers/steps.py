@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from mesh.transport.bounded_dict import BoundedDict
 from sim.convergence import Diverged
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ class Steps:
         self._world = world
         self._space = space
         self._one_in = 1 if world.seed.stream("steps").randrange(THOROUGH_IN) == 0 else ONE_IN
-        self._held: dict[tuple[tuple[str, int], ...], tuple[str, float, str]] = {}  # by clock: node, time and digest
+        # By clock: node, time and digest.
+        self._held: BoundedDict[tuple[tuple[str, int], ...], tuple[str, float, str]] = BoundedDict(DIGESTS_MAX)
         self.compared = 0  # comparisons between two different nodes
         world.on_start.append(self._on_start)
         for node in world.nodes:
@@ -64,5 +66,3 @@ class Steps:
                 f"but had the digests {known[:12]} and {digest[:12]}"
             )
         self.compared += other != name
-        if len(self._held) > DIGESTS_MAX:
-            del self._held[next(iter(self._held))]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ..address import host_of
+from ..bounded_dict import BoundedDict
 from ..identity import NodeId
 from ..opening import Refusal
 
@@ -14,9 +15,9 @@ class RefusalFilter:
     """Remembers each report for ``again_ns``. Beyond ``size_max`` reports, the oldest is forgotten."""
 
     def __init__(self, size_max: int, again_ns: int) -> None:
-        self._size_max = size_max
         self._again_ns = again_ns
-        self._reported: dict[tuple[str, str, NodeId | None], int] = {}  # the time, by host, reason and peer
+        # The time, by host, reason and peer.
+        self._reported: BoundedDict[tuple[str, str, NodeId | None], int] = BoundedDict(size_max)
         self.counts: dict[str, int] = {}  # all refusals by reason, including the suppressed ones
 
     def should_report(self, refusal: Refusal, now_ns: int) -> bool:
@@ -33,8 +34,6 @@ class RefusalFilter:
             may_be_same_peer = peer is None or refusal.peer is None or peer == refusal.peer
             if reason == refusal.reason and may_be_same_peer:
                 return False
-        if len(self._reported) >= self._size_max:
-            del self._reported[next(iter(self._reported))]
         self._reported[host, refusal.reason, refusal.peer] = now_ns
         return True
 

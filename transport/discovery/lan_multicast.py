@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer, ignore
+from ..bounded_dict import BoundedDict
 from ..discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, NodeFound, SendAnswer
 from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
 from ..identity import NodeId
@@ -43,7 +44,8 @@ class LanMulticast:
         self._sockets: dict[int, MulticastSockets] = {}  # by IP version
         self._interfaces: list[Interface] = []
         self._joined: dict[_InterfaceKey, Interface] = {}  # the address with which each interface joined the group
-        self._errors: dict[str, str] = {}  # the last error of each operation, until it succeeds
+        # The last error of each operation, until it succeeds.
+        self._errors: BoundedDict[str, str] = BoundedDict(_ERRORS_MAX)
         self._gathered: dict[NodeId, Hint] = {}  # kept for at most 0.1 s, so the core's rate limit bounds their number
         self._sent = 0
         self._query = b""  # the last one that was sent
@@ -217,10 +219,7 @@ class LanMulticast:
         return True
 
     def _note(self, what: str, failed: OSError) -> None:
-        self._errors.pop(what, None)
-        self._errors[what] = failed.strerror or str(failed)
-        if len(self._errors) > _ERRORS_MAX:
-            del self._errors[next(iter(self._errors))]
+        self._errors.set_newest(what, failed.strerror or str(failed))
 
     def _arm(self, name: str, when_ns: int, callback: Callable[[], None]) -> None:
         if name in self._timers:

@@ -29,6 +29,7 @@ from msgspec import Meta
 
 from ..address import join_address
 from ..base import MILLISECOND, PAIRING_TAG, SECOND, Announcement, Hint
+from ..bounded_dict import BoundedDict
 from ..identity import SIGNATURE_BYTES, NodeId
 
 VERSION = 1
@@ -233,7 +234,7 @@ class _LruCache(Generic[K, V]):
     """Keeps the ``REMEMBERED`` most recently used entries."""
 
     def __init__(self) -> None:
-        self._entries: dict[K, V] = {}
+        self._entries: BoundedDict[K, V] = BoundedDict(REMEMBERED)
 
     def get(self, key: K) -> V | None:
         value = self._entries.pop(key, None)
@@ -242,10 +243,7 @@ class _LruCache(Generic[K, V]):
         return value
 
     def put(self, key: K, value: V) -> None:
-        self._entries.pop(key, None)
-        self._entries[key] = value
-        if len(self._entries) > REMEMBERED:
-            del self._entries[next(iter(self._entries))]
+        self._entries.set_newest(key, value)
 
     def is_due(self: _LruCache[K, int], key: K, now: int, again_ns: int) -> bool:
         """Return True at most once in ``again_ns`` for each ``key``."""

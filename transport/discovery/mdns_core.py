@@ -13,6 +13,7 @@ import enum
 from random import Random
 
 from ..base import MILLISECOND, SECOND, Announcement
+from ..bounded_dict import BoundedDict
 from .lan_multicast_core import RESPONDERS, is_responder
 
 PROBES = 3
@@ -62,7 +63,7 @@ class MdnsCore:
         self._announce_at = now + ANNOUNCE_NS if announces else None
         self._announced_at = now - REPEAT_NS
         self._paced_until = now  # when the answers so far would have ended at one in ``PACE_NS``
-        self._read_at: dict[bytes, int] = {}  # by the datagram of an answer
+        self._read_at: BoundedDict[bytes, int] = BoundedDict(READ_MAX)  # by the datagram of an answer
 
     @property
     def next_ns(self) -> int:
@@ -104,10 +105,7 @@ class MdnsCore:
     def on_answer(self, now: int, datagram: bytes) -> None:
         """Note that ``datagram`` has given a hint."""
         if self._is_large():
-            self._read_at.pop(datagram, None)
-            self._read_at[datagram] = now
-            if len(self._read_at) > READ_MAX:
-                del self._read_at[next(iter(self._read_at))]
+            self._read_at.set_newest(datagram, now)
 
     def is_repeat(self, now: int, datagram: bytes) -> bool:
         """Whether ``datagram`` need not be decoded, because it has given its hint recently."""

@@ -20,6 +20,7 @@ from zeroconf import (
 )
 
 from ..base import Announcement
+from ..bounded_dict import BoundedDict
 
 SERVICE = "_gossamer._tcp.local."
 ALL_SERVICES = "_services._dns-sd._udp.local."  # what tools ask for to list the types of services
@@ -154,7 +155,7 @@ class MdnsServices:
     """Collects the records of other nodes. A node sends all at once, but a gateway between networks may not."""
 
     def __init__(self) -> None:
-        self._services: dict[str, MdnsService] = {}
+        self._services: BoundedDict[str, MdnsService] = BoundedDict(INSTANCES_MAX)
 
     def read(self, response: DNSIncoming) -> tuple[list[MdnsService], list[bytes]]:
         """Return the complete services that ``response`` mentions, and queries for the records that the others lack."""
@@ -187,8 +188,6 @@ class MdnsServices:
             self._services.pop(instance, None)
             return None
         service = self._services.setdefault(instance, MdnsService(instance))
-        if len(self._services) > INSTANCES_MAX:
-            del self._services[next(iter(self._services))]
         if isinstance(record, DNSService):
             service.host = record.server.lower()
             service.port = record.port

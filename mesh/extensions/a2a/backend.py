@@ -28,7 +28,7 @@ from mesh.extensions.a2a.parts import to_a2a
 from mesh.extensions.a2a.replies import ReplyBuilder
 from mesh.extensions.a2a.request_info import SKILL
 from mesh.extensions.a2a.task_view import CONTROL
-from mesh.extensions.gateway.backends.base import NoEndpoint, Reply, Turn, remember
+from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
 from mesh.extensions.gateway.backends.http_errors import explain_response
 from mesh.extensions.gateway.http.outbound import (
     NotAllowed,
@@ -39,6 +39,7 @@ from mesh.extensions.gateway.http.outbound import (
     token_now,
     without_secrets,
 )
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId
 
 ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
@@ -94,8 +95,10 @@ class A2ABackend:
         self._timeout = timeout
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
-        self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and skill, and by context
-        self._contexts: dict[tuple[str, str], str] = {}  # the agent's own id for each context
+        # Tasks that wait for input, by agent and skill, and by context.
+        self._tasks: BoundedDict[tuple[str, str], str] = BoundedDict(CONTEXTS_MAX)
+        # The agent's own id for each context.
+        self._contexts: BoundedDict[tuple[str, str], str] = BoundedDict(CONTEXTS_MAX)
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
@@ -180,9 +183,9 @@ class A2ABackend:
         try:
             return await self.ask(connection, turn, skill, position)
         finally:
-            remember(self._contexts, whole, position.context)
+            self._contexts.set_newest(whole, position.context)
             if position.task_id:
-                remember(self._tasks, one, position.task_id)
+                self._tasks.set_newest(one, position.task_id)
 
     async def ask(self, connection: str, turn: Turn, skill: str, position: Position) -> Reply:
         """Like ``send``, in a conversation whose state is ``position``. That is updated, also if this raises."""

@@ -13,7 +13,7 @@ from mesh.extensions.a2a.backend import A2ABackend, Keys, Position, Unsent
 from mesh.extensions.a2a.replies import is_plain
 from mesh.extensions.agents.agent import Agent
 from mesh.extensions.agents.call import Call
-from mesh.extensions.gateway.backends.base import NoEndpoint, Reply, Turn, describe, remember
+from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn, describe
 from mesh.extensions.gateway.backends.conversation_state import ConversationState
 from mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent
 from mesh.extensions.gateway.backends.tool_list import Tool
@@ -21,6 +21,7 @@ from mesh.extensions.gateway.base.external_functions import TIMEOUT_S
 from mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
 from mesh.extensions.gateway.http.outbound import Token, without_secrets
 from mesh.messaging.content.part import Part
+from mesh.transport.bounded_dict import BoundedDict
 
 NO_SKILLS = "the agent card lists no skills, so it has no capability yet. Use node.remote(url, backend=A2ABackend())"
 PART = {"title": "Part", "type": "object", "properties": {name: {} for name in sorted(PART_FIELDS)}}
@@ -48,7 +49,8 @@ class A2AConnection(Connection):
         super().__init__()
         self._url = url
         self._backend = backend
-        self._states: dict[tuple[str, str], ConversationState] = {}  # a call that raises cannot save its own
+        # Kept here too, because a call that raises cannot save its state.
+        self._states: BoundedDict[tuple[str, str], ConversationState] = BoundedDict(CONTEXTS_MAX)
         self._has_failed = False  # the next check then asks for more than the card, which is often public
 
     @asynccontextmanager
@@ -93,7 +95,7 @@ class A2AConnection(Connection):
                 contexts = state.contexts | {agent: position.context}
                 tasks = state.tasks | {skill: position.task_id}
                 state = ConversationState(state.turns + 1, bool(position.task_id), contexts, tasks)
-                remember(self._states, key, state)
+                self._states.set_newest(key, state)
                 if call.saved is None or saved.turns:  # else another agent uses this conversation too
                     call.save(state.as_saved())
         self.remark(tool.name, reply.remark)

@@ -27,6 +27,7 @@ from mesh.extensions.gateway.base.schemas import is_part
 from mesh.extensions.gateway.base.task_owners import Origin, Scope
 from mesh.extensions.gateway.base.values import to_reply, with_parts
 from mesh.messaging.content.received import Request
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId
 
 PREFIX = "stream-"
@@ -147,7 +148,7 @@ class StreamsExtension(Extension):
         super().open(context)
         self._rng = context.rng("a2a streams")
         self._running: dict[str, _Stream] = {}  # bounded by the open requests of the gateways
-        self._ended: dict[str, _Stream] = {}
+        self._ended: BoundedDict[str, _Stream] = BoundedDict(ENDED_MAX)
         context.serve(REQUEST, self._on_request)
         context.serve(FOLLOW, self._on_follow)
 
@@ -178,8 +179,6 @@ class StreamsExtension(Extension):
         finally:
             stream.end(TaskState.TASK_STATE_CANCELED, "the client's connection was closed")
             self._ended[id] = self._running.pop(id, stream)
-            if len(self._ended) > ENDED_MAX:
-                del self._ended[next(iter(self._ended))]
 
     async def task(self, scope: Scope, id: str, *, cancel: bool = False) -> Any:
         """Return the task of a stream, from the node that holds it."""

@@ -13,7 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterator
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
+
+from mesh.transport.bounded_dict import BoundedDict
 
 K = TypeVar("K", bound=Hashable)
 
@@ -49,7 +51,7 @@ class Breakers(Generic[K]):
 
     def __init__(self, unit_s: float) -> None:
         self._unit_s = unit_s
-        self._streaks: dict[Hashable, dict[K, _Streak]] = {}
+        self._streaks: BoundedDict[Hashable, dict[K, _Streak]] = BoundedDict(TRACKED_MAX)
 
     def has_failures(self, work: Hashable) -> bool:
         """Whether the last outcome at some provider was a failure."""
@@ -61,13 +63,11 @@ class Breakers(Generic[K]):
             streak.begin_pause(now)
 
     def failed(self, work: Hashable, provider: K, now: float) -> None:
-        streaks = self._streaks.setdefault(work, {})
+        streaks = self._streaks.setdefault(work, BoundedDict(TRACKED_MAX))
         streak = streaks.setdefault(provider, _Streak())
         streak.failures += 1
         streak.failed_at = now
         streak.begin_pause(now)
-        _drop_oldest(streaks)
-        _drop_oldest(self._streaks)
 
     def succeeded(self, work: Hashable, provider: K) -> None:
         self._reset(work, provider)
@@ -110,8 +110,3 @@ class Breakers(Generic[K]):
         streaks = self._streaks.get(work, {})
         if streaks.pop(provider, None) and not streaks:
             del self._streaks[work]
-
-
-def _drop_oldest(tracked: dict[Any, Any]) -> None:
-    if len(tracked) > TRACKED_MAX:
-        del tracked[next(iter(tracked))]

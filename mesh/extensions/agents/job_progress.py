@@ -11,6 +11,8 @@ from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from math import inf
 
+from mesh.transport.bounded_dict import BoundedDict
+
 PROVIDERS_MAX = 4096  # beyond this, the one that has been silent for longest is forgotten
 
 
@@ -24,7 +26,7 @@ class JobProgress:
     """The time of each provider's last progress, shared by the jobs of one node."""
 
     def __init__(self) -> None:
-        self._providers: dict[Hashable, _Progress] = {}
+        self._providers: BoundedDict[Hashable, _Progress] = BoundedDict(PROVIDERS_MAX)
 
     def on_finished(self, provider: Hashable, now: float) -> None:
         """Record that ``provider`` has finished a call for one of this node's jobs."""
@@ -44,6 +46,4 @@ class JobProgress:
     def _touch(self, provider: Hashable) -> _Progress:
         progress = self._providers.pop(provider, None) or _Progress()
         self._providers[provider] = progress
-        if len(self._providers) > PROVIDERS_MAX:
-            del self._providers[next(iter(self._providers))]
         return progress

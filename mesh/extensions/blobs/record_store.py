@@ -23,6 +23,7 @@ from mesh.extensions.storage.clock_steps import KeeperClock
 from mesh.extensions.storage.id_filter import IdFilter
 from mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
 from mesh.state.store import Store
+from mesh.transport.bounded_dict import BoundedDict
 
 LINE_BYTES = 40  # at most, of an encoded entry without its body and the id of its owner
 LIST_MAX = 400  # closed records in one value: 64 KiB at most
@@ -65,8 +66,9 @@ class RecordStore:
         self._committing: set[str] = set()  # … and in it
         self.damaged: set[str] = set()  # records of which a part cannot be read
         self._open: dict[str, Header] = {}
-        self._small: dict[str, list[Line]] = {}  # all entries of open records that are one value …
-        self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were read recently
+        self._small: dict[str, list[Line]] = {}  # all entries of open records that are one value
+        # The same for closed records that were read recently.
+        self._small_read: BoundedDict[str, list[Line]] = BoundedDict(READ_MAX)
         self._changed: dict[str, Header] = {}  # since the last commit began
         self._ends: dict[int, list[str]] = defaultdict(list)  # closed since then, by the second of their expiry
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
@@ -194,10 +196,7 @@ class RecordStore:
             return None
         row = decode_row(raw)
         if row.lines:
-            self._small_read.pop(id, None)
-            self._small_read[id] = row.lines
-            if len(self._small_read) > READ_MAX:
-                del self._small_read[next(iter(self._small_read))]
+            self._small_read.set_newest(id, row.lines)
         return row.header
 
     async def find_line(self, id: str, seq: int) -> Line | None:
@@ -383,7 +382,7 @@ class RecordStore:
         self._changed = {}
         self._open = {}
         self._small = {}
-        self._small_read = {}
+        self._small_read.clear()
         self._is_loaded = False
         self._has_all_ids = False  # removals may have failed, so the filter is not used until the next start
         self._ends.clear()

@@ -7,6 +7,7 @@ from typing import Any
 import mcp_types as types
 
 from mesh.extensions.mcp.replies import invalid_reply
+from mesh.transport.bounded_dict import BoundedDict
 
 REMEMBERED_MAX = 10_000  # ids of open requests, and as many of closed ones; beyond it, the oldest is forgotten
 LISTEN = "subscriptions/listen"  # a request that stays open
@@ -20,7 +21,7 @@ class OpenRequests:
 
     def __init__(self) -> None:
         self._open: dict[str, tuple[Any, int]] = {}  # the id as it was sent, and the notifications before it
-        self._closed: dict[str, None] = {}
+        self._closed: BoundedDict[str, None] = BoundedDict(REMEMBERED_MAX)
         self._notified = self._passed = 0  # notifications that were sent, and those that can get no reply any more
         self._suspects: set[str] = set()  # were open when a stray reply came, and still are
         self._strays: list[types.ErrorData] = []
@@ -68,5 +69,3 @@ class OpenRequests:
         self._open.pop(id, None)
         self._suspects.discard(id)
         self._closed[id] = None
-        if len(self._closed) > REMEMBERED_MAX:
-            del self._closed[next(iter(self._closed))]

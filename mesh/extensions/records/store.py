@@ -26,6 +26,7 @@ from mesh.extensions.records.restored import RestoredRows
 from mesh.extensions.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
 from mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
 from mesh.state.store import Store
+from mesh.transport.bounded_dict import BoundedDict
 
 # Up to both of these limits a record is one value on disk, which each change writes anew.
 SMALL_LINES = 8
@@ -71,7 +72,7 @@ class RecordStore:
         self.keys_by_sum: dict[int, str] = {}  # of ``open``; see ``fingerprints``
         self.unreadable: set[str] = set()  # keys whose header the disk has damaged
         self.successors: list[bytes] = []
-        self._recent: dict[str, Row] = {}
+        self._recent: BoundedDict[str, Row] = BoundedDict(RECENT_MAX)
         self._changed: dict[str, None] = {}  # since the last write began
         self._sealing: dict[str, tuple[str, ...]] = {}  # by id: the keys that were sealed since then
         self._sealing_now: dict[str, tuple[str, ...]] = {}  # and those in the write under way
@@ -108,7 +109,7 @@ class RecordStore:
         if row is None and self.index.may_have(id_of(key)):
             row = await self._read_sealed(key)
             if row is not None:
-                self._remember(row)
+                self._recent[row.header.key] = row
         return row
 
     async def _read_sealed(self, key: str) -> Row | None:
@@ -221,17 +222,11 @@ class RecordStore:
         name, entry = entry_of(header)
         self.index.add(name, entry)
         self.buffer.set(f"c/{header.key}", encode(row))
-        self._remember(row)
+        self._recent[row.header.key] = row
         # The open copy is removed last, so that a crash leaves at least one of the two.
         self._close(header)
         id = header.id
         self._sealing[id] = (*self._sealing.get(id, ()), header.key)
-
-    def _remember(self, row: Row) -> None:
-        self._recent[row.header.key] = row
-        if len(self._recent) > RECENT_MAX:
-            oldest = next(iter(self._recent))
-            del self._recent[oldest]
 
     def remove(self, row: Row) -> None:
         self._remove(row)
@@ -310,7 +305,7 @@ class RecordStore:
         """Return to what is on disk after a failed write, or the keeper would answer with lines that it has lost."""
         self._on_fault(fault)
         self._changed = {}
-        self._recent = {}
+        self._recent.clear()
         self._sealing = {}
         self._sealing_now = {}
         self.index.reset()

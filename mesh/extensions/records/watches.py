@@ -11,6 +11,7 @@ import asyncio
 from mesh.base.errors import Closed
 from mesh.extensions.records.client import Client
 from mesh.extensions.records.wire import Changed, Row, Watch
+from mesh.transport.bounded_dict import BoundedDict
 
 WATCHED_MAX = 100_000  # records that other nodes watch here; past it the oldest watch is dropped
 
@@ -21,7 +22,7 @@ class Watches:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._local: dict[str, dict[asyncio.Future[Row | None], Watch]] = {}
-        self._remote: dict[str, dict[bytes, Watch]] = {}
+        self._remote: BoundedDict[str, dict[bytes, Watch]] = BoundedDict(WATCHED_MAX)
 
     def add(self, key: str, watch: Watch) -> asyncio.Future[Row | None]:
         """Return a future for the next change. It has the whole record, if that came along. Raises ``Closed``."""
@@ -43,9 +44,6 @@ class Watches:
         watching = self._remote.setdefault(key, {})
         # The readers on one member share a watch, so it has to cover what any of them waits for.
         watching[member] = max(watch, watching.get(member, watch))
-        if len(self._remote) > WATCHED_MAX:
-            oldest = next(iter(self._remote))
-            del self._remote[oldest]
 
     def __contains__(self, key: str) -> bool:
         return key in self._local or key in self._remote

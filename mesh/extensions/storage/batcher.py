@@ -14,6 +14,7 @@ import msgspec
 
 from mesh.base.errors import Busy, Closed, HandlerFailed, MeshError, RequestTimeout
 from mesh.core.extension import Context
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId
 
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
@@ -88,7 +89,8 @@ class Batcher(Generic[Q, A]):
         self._queues: dict[NodeId, Queue] = {}
         self._answered = 0.0  # when the latest answered batch was sent
         self._lingering: dict[NodeId, asyncio.TimerHandle] = {}  # the queues that have only deferred requests
-        self._round_trips_s: dict[NodeId, float] = {}  # moving averages, of the members that answer
+        # Moving averages, of the members that answer.
+        self._round_trips_s: BoundedDict[NodeId, float] = BoundedDict(TIMED_MAX)
 
     def ask(self, member: NodeId, request: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
         """Like ``send``, but return a future for the answer or the error; it never raises."""
@@ -149,8 +151,6 @@ class Batcher(Generic[Q, A]):
     def _note_round_trip(self, member: NodeId, seconds: float) -> None:
         average_s = self._round_trips_s.pop(member, seconds)
         self._round_trips_s[member] = average_s + (seconds - average_s) / 8  # as in TCP
-        if len(self._round_trips_s) > TIMED_MAX:
-            del self._round_trips_s[next(iter(self._round_trips_s))]
 
     async def ask_unqueued(self, member: NodeId, request: Q) -> A | MeshError:
         """Like ``ask``, but bypass the queue. Use it only for a request that may arrive out of order."""

@@ -42,6 +42,7 @@ from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, Env, Lane, Link
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
 
@@ -82,7 +83,7 @@ class Relay:
         self._drop = drop
         self._run = run  # the incarnation with which this node started
         self._incarnation_of = incarnation_of  # returns the last known incarnation of a member
-        self._paths: dict[NodeId, NodeId] = {}  # the next hop to each member
+        self._paths: BoundedDict[NodeId, NodeId] = BoundedDict(PATHS_MAX)  # the next hop to each member
         self._seen: dict[tuple[bytes, int], bool] = {}  # by sender and number: whether this node has flooded it
         # The messages to this node, by sender and original number, with the number of the attempt that arrived. There
         # are two generations, and the older one is dropped as a whole.
@@ -91,15 +92,12 @@ class Relay:
         self._newer_since = env.mono()
         # Called for the first attempt of a message, with its receiver, itself, lane, urgency, number and time to live.
         self._on_sent = on_sent
-        self._keys: dict[NodeId, bytes] = {}  # the key that is shared with each member
+        self._keys: BoundedDict[NodeId, bytes] = BoundedDict(KEYS_MAX)  # the key that is shared with each member
 
     def heard(self, member: NodeId, neighbour: NodeId) -> None:
         """Learn the path to ``member``, whose new frame has arrived through ``neighbour`` first."""
         if self._paths.get(member) != neighbour:
-            self._paths.pop(member, None)
-            if len(self._paths) >= PATHS_MAX:
-                del self._paths[next(iter(self._paths))]
-            self._paths[member] = neighbour
+            self._paths.set_newest(member, neighbour)
 
     def forget_path(self, member: NodeId) -> None:
         """Forget a path that has failed, so that the next message to ``member`` is flooded."""
@@ -271,8 +269,6 @@ class Relay:
             key = self._identity.agree(PURPOSE, self._mesh.id, other)
             if key is None:
                 return None
-            if len(self._keys) >= KEYS_MAX:
-                del self._keys[next(iter(self._keys))]
             self._keys[other] = key
         return key
 

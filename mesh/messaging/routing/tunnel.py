@@ -14,6 +14,7 @@ from mesh.base.messages import FRAGMENT_BYTES, Fragment, LinkMessage
 from mesh.base.wire import encode
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.transport.base import MILLISECOND, Env, Lane, Link, Timer
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId
 
 PERIOD_NS = 20 * MILLISECOND
@@ -38,7 +39,8 @@ class Tunnel:
         self._timer: Timer | None = None  # ends the period
         self._number = 0  # sequence number of the last frame that was fragmented
         self._received = 0  # the bytes that were delivered, and are not processed yet
-        self._unfinished: dict[tuple[NodeId, int], list[bytes]] = {}  # fragments, by sender and number of the frame
+        # Fragments, by sender and number of the frame.
+        self._unfinished: BoundedDict[tuple[NodeId, int], list[bytes]] = BoundedDict(UNFINISHED_MAX)
         self._is_closed = False
         self.handles: Handled = {Fragment: self._on_fragment}
 
@@ -109,8 +111,6 @@ class Tunnel:
             self._deliver(peer, raw, partial(self._processed, len(raw)))
             return
         self._unfinished[peer, fragment.number] = parts
-        if len(self._unfinished) > UNFINISHED_MAX:
-            del self._unfinished[next(iter(self._unfinished))]
 
     def _processed(self, size: int) -> None:
         self._received -= size

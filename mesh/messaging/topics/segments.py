@@ -17,6 +17,7 @@ from msgspec import Meta
 from mesh.base.messages import SEQ, TEXT
 from mesh.messaging.topics.pattern import Pattern
 from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.frame import SignedFrame
 
 DIRECT = 1 << 15  # the frame goes to subscribers only
@@ -97,7 +98,7 @@ class DirectSegments:
 
     def __init__(self) -> None:
         self._segments: deque[tuple[int, int]] = deque(maxlen=SEGMENTS_MAX)  # the sequence before each, and its last
-        self._topics: dict[str, _Use] = {}  # least recently used first
+        self._topics: BoundedDict[str, _Use] = BoundedDict(TOPICS_MAX)  # least recently used first
         # Pairs of a time and a sequence. All messages up to that sequence were published before that time.
         self._marks: deque[tuple[int, int]] = deque(maxlen=MARKS_MAX)
         self.is_open = False  # the last frame was direct
@@ -114,8 +115,6 @@ class DirectSegments:
                 paused = before
                 resumed = after
             self._topics[topic] = _Use(paused, resumed, last, now)
-            if len(self._topics) > TOPICS_MAX:
-                del self._topics[next(iter(self._topics))]
 
     def topics(self) -> list[str]:
         """Return the topics of the open segment."""

@@ -15,6 +15,7 @@ from mesh.base.messages import ENTRIES_MAX, Evidence, Had, Past
 from mesh.protocol.effects import TRANSIENT, Head, Slot
 from mesh.state.intake.verifier import Pending
 from mesh.transport.base import MILLISECOND, SECOND, Env
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.frame import GENESIS
 from mesh.transport.identity import LOG_BYTES, NodeId
 
@@ -136,7 +137,7 @@ class TopicLogs:
         self._buffered_bytes_max = pending_frames_bytes_max  # for all logs together
         self._forget = forget  # receives a log before it is evicted
         self._lives: dict[NodeId, deque[Slot]] = {}  # each node's logs, the oldest first; not our own one
-        self._ends: dict[Slot, _LogEnd] = {}  # the oldest first
+        self._ends: BoundedDict[Slot, _LogEnd] = BoundedDict(ENDS_MAX)  # the oldest first
         self._buffered_bytes = 0
         self.own = TopicLog(own, env.mono())
         self._logs: dict[Slot, TopicLog] = {own: self.own}  # least recently used first
@@ -202,8 +203,6 @@ class TopicLogs:
 
     def set_end(self, slot: Slot, seq: int, shared: int, since: int) -> None:
         self._ends[slot] = _LogEnd(seq, shared, since)
-        if len(self._ends) > ENDS_MAX:
-            del self._ends[next(iter(self._ends))]
 
     def latest_ends(self) -> list[Had]:
         now = self._env.mono()

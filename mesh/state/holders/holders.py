@@ -34,6 +34,7 @@ from mesh.state.members.quorum import Quorum
 from mesh.state.members.repairs import Repairs
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.privacy import Insiders
 
@@ -83,7 +84,8 @@ class Holders:
             self.audience = Audience(members=Insiders(rights.trust).of_space, may_keep=rights.vouches)
         self.holdings: dict[str, Holding] = {}  # by stream
         self._waiting: dict[asyncio.Event, None] = {}  # wakes each call of ``until``
-        self._early: dict[tuple[str, NodeId], Compare] = {}  # invitations that arrived before the directory's entry
+        # Invitations that arrived before the directory's entry.
+        self._early: BoundedDict[tuple[str, NodeId], Compare] = BoundedDict(EARLY_MAX)
         self._notes: set[tuple[Origin, NodeId]] = set()  # the entries of ``Directory.outstanding`` to delete next
         self._is_stopping = False
         self.handles: Handled = {Compare: self._on_compare, Holds: self._on_holds}
@@ -221,8 +223,6 @@ class Holders:
             holding.on_compare(peer, compare)
         elif compare.replicas and may_be_partial(stream) and not self.audience.is_limited(stream):
             self._early[stream, peer] = compare
-            if len(self._early) > EARLY_MAX:
-                del self._early[next(iter(self._early))]
 
     def _on_holds(self, peer: NodeId, answer: Holds) -> None:
         if (holding := self.holdings.get(answer.stream)) is not None:

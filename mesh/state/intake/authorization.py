@@ -14,6 +14,7 @@ from mesh.state.base.services import Services
 from mesh.state.replica.model.replay import changes_of
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import SECOND
+from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
 from mesh.trust.notice import Notice
@@ -44,7 +45,7 @@ class Authorization:
         self._present = present  # returns the other members that are online
         self._linked = linked
         self._rng = services.env.rng("authorization")
-        self._notices: dict[Notice, int] = {}  # when each expires, in monotonic ns
+        self._notices: BoundedDict[Notice, int] = BoundedDict(NOTICES_MAX)  # when each expires, in monotonic ns
         self._held_back: list[Notice] = []  # the notices that may not have expired
         self._reported: dict[NodeId, int] = {}  # when each writer may be reported again
 
@@ -55,8 +56,6 @@ class Authorization:
         arrives. The pause ends ``HELD_BACK_NS - ago_ns`` from now. A repeated notice does not extend it.
         """
         if notice not in self._notices:
-            if len(self._notices) >= NOTICES_MAX:
-                del self._notices[next(iter(self._notices))]
             self._notices[notice] = self._services.env.mono() - ago_ns + HELD_BACK_NS
             self._held_back = [*self._notices]
 

@@ -26,6 +26,7 @@ from mesh.state.replica.model.state import SpaceState
 from mesh.state.replica.table_models import TableModels
 from mesh.state.replica.writing.writer import LogWriter
 from mesh.transport.base import SECOND, StorageFault, Thread
+from mesh.transport.bounded_dict import BoundedDict
 
 # These load SQLite, which a program that only opens a table does not need yet.
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ class Statements:
         self._indexes = indexes
         self._slots = asyncio.Semaphore(THREADS_MAX)
         self._jobs: list[_Job] = []
-        self._checked: dict[object, Checked] = {}
+        self._checked: BoundedDict[object, Checked] = BoundedDict(CHECKED_MAX)
 
     def note_model(self, key: str, given: TableModel, *, is_own: bool) -> None:
         """Record the model with which the program or a client has opened a table."""
@@ -185,8 +186,6 @@ class Statements:
             await self._take_slot()
             checked = await self._in_thread(_Job(), partial(check, request.text, len(request.parameters), fields))
         self._checked[identity] = checked
-        if len(self._checked) > CHECKED_MAX:
-            del self._checked[next(iter(self._checked))]
         return checked
 
     async def _take_slot(self) -> None:

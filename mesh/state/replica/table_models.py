@@ -14,6 +14,7 @@ from crdt.tables.sql_tables import TableModel
 from mesh.base.callbacks import log
 from mesh.state.disk.index_files import IndexFiles
 from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.bounded_dict import BoundedDict
 
 REMEMBERED_MAX = 1024  # tables; beyond that, the one that was given a model first is forgotten
 SAVE_EVERY_NS = SECOND  # at most; clients with two versions of a model may take turns
@@ -31,7 +32,7 @@ class TableModels:
         self.own: dict[str, TableModel] = {}
         self._env = env
         self._files = files
-        self._given: dict[str, TableModel] = {}  # in this run
+        self._given: BoundedDict[str, TableModel] = BoundedDict(REMEMBERED_MAX)  # in this run
         self._stored: _Stored | None = None  # read at the first use
         self._timer: Timer | None = None  # for ``save``
         self._saved_ns = -SAVE_EVERY_NS  # when the file was last written
@@ -43,8 +44,6 @@ class TableModels:
             return False
         latest[key] = given
         self._given[key] = given
-        if len(self._given) > REMEMBERED_MAX:
-            del self._given[next(iter(self._given))]
         if self._files is not None and self._timer is None and not self._env.elsewhere():
             self._timer = self._env.call_at(max(self._env.mono(), self._saved_ns + SAVE_EVERY_NS), self.save)
         return True

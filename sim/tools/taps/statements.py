@@ -16,6 +16,7 @@ from itertools import chain, cycle, repeat
 from typing import Any
 from uuid import UUID
 
+from mesh.transport.bounded_dict import BoundedDict
 from sim.servers import pgwire, resp
 from sim.tools.taps.timeline import brief, shorten
 
@@ -118,7 +119,7 @@ class PostgresDialogue:
     def __init__(self) -> None:
         self._requests = _Messages()
         self._replies = _Messages()
-        self._prepared: dict[str, _Statement] = {}
+        self._prepared: BoundedDict[str, _Statement] = BoundedDict(REMEMBERED_MAX)
         self._expected: deque[_Statement] = deque(maxlen=REMEMBERED_MAX)  # one for each Parse and Bind under way
         self._answered = _Statement()
         self._rows: list[str] = []
@@ -142,8 +143,6 @@ class PostgresDialogue:
                 name = body.text()
                 self._prepared[name] = _Statement(_one_line(body.text()), body.integers(4))
                 self._expected.append(self._prepared[name])
-                if len(self._prepared) > REMEMBERED_MAX:
-                    del self._prepared[next(iter(self._prepared))]
             case "B":
                 body.text()  # the portal
                 statement = self._prepared.get(body.text(), _Statement())

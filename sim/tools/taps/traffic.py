@@ -8,13 +8,14 @@ from __future__ import annotations
 import errno
 import re
 import ssl
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from mesh.transport.base import DialFailed
+from mesh.transport.bounded_dict import BoundedDict
 from sim.machine.dial import split
 from sim.machine.stream import Flow, SimConduit
 from sim.servers.postgres import Postgres
@@ -90,7 +91,8 @@ class SocketTraffic:
         self._timeline = timeline
         self._directions: dict[Flow, _Direction] = {}
         self._outgoing: WeakKeyDictionary[ssl.SSLObject, ssl.MemoryBIO] = WeakKeyDictionary()
-        self._plaintexts: OrderedDict[bytes, tuple[bytes, int]] = OrderedDict()  # start and size, by the last tag
+        # Start and size, by the last tag.
+        self._plaintexts: BoundedDict[bytes, tuple[bytes, int]] = BoundedDict(UNSENT_MAX)
         self._servers: dict[tuple[str, int], Server] = {}  # by host and port
         timeline.before(Installation, "__init__", self._on_installed)
         timeline.after(ssl.SSLContext, "wrap_bio", self._on_wrapped)
@@ -116,8 +118,6 @@ class SocketTraffic:
         ciphertext = outgoing.read()
         outgoing.write(ciphertext)  # a MemoryBIO cannot be read without consuming it
         self._plaintexts[ciphertext[-TAG_BYTES:]] = bytes(data[: min(size, START_BYTES_MAX)]), size
-        if len(self._plaintexts) > UNSENT_MAX:
-            self._plaintexts.popitem(last=False)
 
     def _decrypt(self, data: bytes) -> Iterator[tuple[bytes, int]]:
         """Yield the start and the size of each captured plaintext that ends in these TLS records."""

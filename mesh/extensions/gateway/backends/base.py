@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 from crdt.core.root_errors import TryAgain, UsageError
 from mesh.extensions.gateway.base.values import to_json
 from mesh.messaging.content.part import Part
 
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
-T = TypeVar("T")
 
 CONTEXTS_MAX = 1000  # conversations that a backend tracks; beyond it, the least recently used one is dropped
 
@@ -165,11 +164,3 @@ def _describe(part: Part) -> str:
     if part.raw is not None:
         return f"(a file: {part.filename or part.media_type or 'no name'})"
     return part.text or part.url or ""
-
-
-def remember(known: dict[tuple[str, str], T], key: tuple[str, str], what: T) -> None:
-    """Store ``what`` in ``known`` as its newest item, and drop the oldest if there are too many."""
-    known.pop(key, None)
-    known[key] = what
-    if len(known) > CONTEXTS_MAX:
-        del known[next(iter(known))]

@@ -11,12 +11,13 @@ from mesh.extensions.agents.agent import Agent
 from mesh.extensions.agents.conversation import Conversation
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.backends.base import NoEndpoint, Reply, Turn, remember
+from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
 from mesh.extensions.gateway.backends.conversation_state import ConversationState
 from mesh.extensions.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
 from mesh.extensions.gateway.base.values import to_answer, to_parts, with_parts
 from mesh.extensions.tasks.journal.errors import UnknownTask
 from mesh.messaging.content.part import Part
+from mesh.transport.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.api.handle import TaskHandle
@@ -34,8 +35,9 @@ class MeshBackend:
         self._node = node
         self._namespace = namespace
         self._addresses: dict[str, str] = {}
-        self._conversations: dict[tuple[str, str], Conversation] = {}
-        self._asking: dict[tuple[str, str], tuple[TaskHandle, TaskEvent]] = {}  # with the event that asked
+        self._conversations: BoundedDict[tuple[str, str], Conversation] = BoundedDict(CONTEXTS_MAX)
+        # The tasks that wait for an answer, each with the event that asked.
+        self._asking: BoundedDict[tuple[str, str], tuple[TaskHandle, TaskEvent]] = BoundedDict(CONTEXTS_MAX)
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
@@ -73,7 +75,7 @@ class MeshBackend:
         options["version"] = offer.only_version
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
-            remember(self._conversations, key, conversation)
+            self._conversations.set_newest(key, conversation)
         if offer.streams:
             async with aclosing(
                 AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
@@ -97,7 +99,7 @@ class MeshBackend:
         except UnknownTask:
             raise
         except Exception as refused:
-            remember(self._asking, key, (task, asked))
+            self._asking.set_newest(key, (task, asked))
             status = await task.refresh()
             if status.end is None and _is_open(task, asked.text):
                 raise
@@ -114,7 +116,7 @@ class MeshBackend:
                 if event.question is not None:
                     was_asking = True
                     if _is_open(task, event.text):
-                        remember(self._asking, key, (task, event))
+                        self._asking.set_newest(key, (task, event))
                         return Reply.of_pieces(
                             [[Part(text=event.question)], to_parts(value_of(event))], task, asks=True
                         )

@@ -19,6 +19,7 @@ from mesh.extensions.gateway.base.values import with_parts
 from mesh.extensions.mcp.tool_access import Question, TaskInfo
 from mesh.extensions.tasks.cli.task_details import open_questions
 from mesh.extensions.tasks.journal.errors import UnknownTask
+from mesh.transport.bounded_dict import BoundedDict
 
 SHOWN_MAX = 1000  # tasks whose last shown question is remembered; the oldest is forgotten
 
@@ -32,7 +33,8 @@ class ControlAccess:
         self._stream = client.stream
         self._namespace = namespace
         self._agent = agent
-        self._shown: dict[str, str] = {}  # by task. This process has one client, so it needs no notes in the mesh
+        # The question that was shown, by task. This process has one client, so it needs no notes in the mesh.
+        self._shown: BoundedDict[str, str] = BoundedDict(SHOWN_MAX)
 
     def for_agent(self, agent: str) -> Self:
         narrowed = copy(self)
@@ -78,8 +80,6 @@ class ControlAccess:
 
     async def note_shown(self, id: str, question: str) -> None:
         self._shown[id] = question
-        if len(self._shown) > SHOWN_MAX:
-            del self._shown[next(iter(self._shown))]
 
     async def was_shown(self, id: str, question: str) -> bool:
         return self._shown.get(id, question) == question

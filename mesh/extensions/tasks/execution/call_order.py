@@ -28,6 +28,7 @@ from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from mesh.extensions.tasks.journal.entries import Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
 from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.journal.operation_names import CANCEL
+from mesh.transport.bounded_dict import BoundedDict
 
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
@@ -110,7 +111,8 @@ class CallOrder:
         self._is_advancing = False
         self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
         self._cancelled_by: dict[OpenCall, tuple[int, ...]] = {}  # the same for calls that are slow to end
-        self._last_timers: dict[asyncio.Task[Any], list[int]] = {}  # the times of those that may end each branch
+        # The times of the timers that may end each branch.
+        self._last_timers: BoundedDict[asyncio.Task[Any], list[int]] = BoundedDict(BRANCHES_MAX)
         # The delays of timers outside of calls, as in ``TimersPassed``. The next try of a step waits for them again.
         self._new_passed: list[int] = []
         self._passed = {} if step else {after: list(delays) for after, delays in status.timers.passed.items()}
@@ -246,8 +248,6 @@ class CallOrder:
                 times.append(at_ms)
             if times:
                 self._last_timers[timer.branch] = times
-            if len(self._last_timers) > BRANCHES_MAX:
-                del self._last_timers[next(iter(self._last_timers))]
         self.advance()
 
     def _after_timers(self) -> None:

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from mesh.extensions.tasks.journal.entries import FIRED_TIMERS_MAX, FiredTimer, Paced
 from mesh.extensions.tasks.journal.operation_names import is_unnamed
+from mesh.transport.bounded_dict import BoundedDict
 
 SAME_MS = 20  # timers that are due within this time fire together
 NEAR_MS = 1000  # entries of format 3 have no delay: each timer that is due so near their time counts as fired
@@ -95,7 +96,7 @@ class Pace:
         self._new_timers: list[FiredTimer] = []
         self._new_calls: dict[str, CallTimes] = {}
         self._recent_open: dict[str, None] = {}  # calls that began after the last timer
-        self._recent_ended: dict[str, CallTimes] = {}
+        self._recent_ended: BoundedDict[str, CallTimes] = BoundedDict(OUTCOMES_MAX)
         self._ticks = Counter[object]()
         self._leader: tuple[TimerStart, FiredTimer] | None = None  # the first of the timers that fired together last
 
@@ -176,8 +177,6 @@ class Pace:
             self._recent_ended[operation] = CallTimes(called_ms, seen_ms)
         else:
             self._new_calls[operation] = CallTimes(called_ms, seen_ms)
-        if len(self._recent_ended) > OUTCOMES_MAX:
-            del self._recent_ended[next(iter(self._recent_ended))]
         return seen_ms
 
     def _time_after_timers(self, now: float) -> int:
@@ -236,7 +235,7 @@ class Pace:
         self._new_calls.update(self._recent_ended)
         for operation in self._recent_open:
             self._new_calls[operation] = CallTimes(self._open[operation], seen_ms=None)
-        self._recent_ended = {}
+        self._recent_ended.clear()
         self._recent_open = {}
         return record.at_ms
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node, TaskContext
-from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, remember
+from mesh.extensions.gateway.backends.base import NoEndpoint
 from mesh.extensions.gateway.backends.local import LocalBackend
 from mesh.extensions.gateway.backends.on_mesh import MeshBackend
 from mesh.extensions.gateway.backends.remote import UNREAD_MAX, Remote
@@ -82,16 +82,6 @@ async def test_a_task_that_asks_is_answered_by_the_next_turn() -> None:
         assert "nobody" in (await access.remote("nobody").reply("tea")).error
         with pytest.raises(NoEndpoint):
             await MeshBackend(access).connect("nobody")
-
-
-def test_the_conversation_that_spoke_longest_ago_is_forgotten_first() -> None:
-    known = {}
-    for at in range(CONTEXTS_MAX):
-        remember(known, ("agent", str(at)), at)
-    remember(known, ("agent", "0"), "again")
-    remember(known, ("agent", "new"), "new")
-    assert len(known) == CONTEXTS_MAX
-    assert ("agent", "1") not in known and known["agent", "0"] == "again"
 
 
 @pytest.mark.parametrize("count", [UNREAD_MAX, UNREAD_MAX + 5])
