@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
 from .base import Env, Thread
+from .tasks import settle_if_pending
 
 T = TypeVar("T")
 
@@ -17,16 +19,7 @@ async def offloaded(env: Env, work: Callable[[], T], thread: Thread = Thread.SHO
     Cancellation cannot stop ``work``. With ``to_end``, the cancellation is delayed until ``work`` has finished.
     """
     outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-
-    def done(result: T | BaseException) -> None:
-        if outcome.done():
-            return
-        if isinstance(result, BaseException):
-            outcome.set_exception(result)
-        else:
-            outcome.set_result(result)
-
-    env.offload(work, done, thread)
+    env.offload(work, partial(settle_if_pending, outcome), thread)
     cancellation: asyncio.CancelledError | None = None
     while to_end and not outcome.done():
         try:

@@ -54,6 +54,14 @@ def resolve_if_pending(future: asyncio.Future[Any], result: object = None) -> No
         future.set_result(result)
 
 
+def settle_if_pending(future: asyncio.Future[Any], outcome: object = None) -> None:
+    """Like ``resolve_if_pending``, but an ``outcome`` that is an exception is raised in the waiting task."""
+    if not isinstance(outcome, BaseException):
+        resolve_if_pending(future, outcome)
+    elif not future.done():
+        future.set_exception(outcome)
+
+
 def awaiting_frames(task: asyncio.Task[Any]) -> Iterator[FrameType]:
     """Yield the frames of a suspended task. ``Task.get_stack`` has only the outermost one."""
     coroutine: Any = task.get_coro()

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..system import at_fork
+from ..tasks import settle_if_pending
 
 THREADS_MAX = 2  # so that one silent server does not hold up the names that another one knows
 ASKED_MAX = 256  # queued lookups, which is more than a node dials at once
@@ -110,16 +111,7 @@ class HostResolver:
                 waiting = self._waiting.pop(query)
             for answer in waiting:
                 with contextlib.suppress(RuntimeError):  # its loop was closed
-                    answer.get_loop().call_soon_threadsafe(_settle, answer, outcome)
-
-
-def _settle(answer: _Answer, outcome: list[HostAddress] | Exception) -> None:
-    if answer.done():
-        return
-    if isinstance(outcome, Exception):
-        answer.set_exception(outcome)
-    else:
-        answer.set_result(outcome)
+                    answer.get_loop().call_soon_threadsafe(settle_if_pending, answer, outcome)
 
 
 def _addresses(found: list[tuple[Any, ...]]) -> list[HostAddress]:

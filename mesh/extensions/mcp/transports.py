@@ -27,6 +27,7 @@ from mesh.extensions.gateway.backends.http_errors import explain_response
 from mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, SessionLost, cause_of
 from mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
 from mesh.extensions.http.admission import REQUEST_BYTES_MAX
+from mesh.transport.tasks import resolve_if_pending
 
 # How much of a process's error output is shown in the cause of its end.
 LAST_LINES = 5
@@ -131,8 +132,7 @@ class Web:
         """Like ``open``, for the transport of protocol 2024-11-05. It sends nothing more after a refused request."""
 
         def note(cause: str) -> None:
-            if not broken.done():
-                broken.set_result(cause)
+            resolve_if_pending(broken, cause)
 
         async def check(response: Any) -> None:
             if response.is_error:

@@ -12,6 +12,7 @@ from mesh.extensions.records.members import COPIES, Members
 from mesh.extensions.records.wire import Answer, Code, Config, KeeperRequest, Read, encode, id_of
 from mesh.extensions.storage.batcher import LINGER_S, Batcher
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import resolve_if_pending
 
 GRACE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
 JITTER_S = 0.003  # round trips that differ by less count as equal; a guess
@@ -172,5 +173,4 @@ class _Poll:
     def _end(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if not self.done.done():
-            self.done.set_result(None)
+        resolve_if_pending(self.done)

@@ -9,6 +9,7 @@ from typing import Any
 
 from mesh.base.errors import StorageFault
 from mesh.state.store import Store
+from mesh.transport.tasks import resolve_if_pending, settle_if_pending
 
 COMMIT_BYTES_MAX = 768 << 10  # a store takes 1 MiB at once
 SPARE_BYTES = 160  # size of a change without its value: its key
@@ -107,8 +108,7 @@ class WriteBuffer:
         if any(value is not REMOVED for value in written.values()):  # a full disk may still allow removals
             self._is_failing = False
         for each in waiting:
-            if not each.done():
-                each.set_result(None)
+            resolve_if_pending(each)
         on_written(written)
 
     async def _commit(self, values: dict[str, Any]) -> None:
@@ -129,5 +129,4 @@ class WriteBuffer:
 
 def _fail(waiting: list[asyncio.Future[None]], why: StorageFault) -> None:
     for each in waiting:
-        if not each.done():
-            each.set_exception(why)
+        settle_if_pending(each, why)

@@ -25,6 +25,7 @@ from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 from mesh.transport.runtime.deadlines import timeout_of
+from mesh.transport.tasks import settle_if_pending
 
 # The budget of a request is its timeout as it is sent to the handler. A request without a timeout gets this one.
 BUDGET_MS_MAX = 7 * 24 * 3600 * 1000
@@ -210,5 +211,4 @@ class Direct:
     def close(self) -> None:
         """Fail every request that waits for its reply."""
         for peer, name, answer in self._waiting.values():
-            if not answer.done():
-                answer.set_exception(AnswerLost(peer, name))
+            settle_if_pending(answer, AnswerLost(peer, name))

@@ -17,6 +17,7 @@ from mesh.messaging.content.handler_tasks import SLICE_NS
 from mesh.messaging.content.shares import Shares
 from mesh.transport.base import Env
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import resolve_if_pending
 
 # A position, and the serial number of the admission. They differ only for a message that has overtaken others.
 Rank: TypeAlias = tuple[int, int]
@@ -102,8 +103,7 @@ class Turns:
             # that are left out here take that step before those that are woken, and queue again.
             for rank in filter(self._waiting.__contains__, line):
                 self.add(sender, rank)
-                if not self._waiting[rank].done():
-                    self._waiting[rank].set_result(None)
+                resolve_if_pending(self._waiting[rank])
 
     def is_waiting(self, rank: Rank) -> bool:
         return rank in self._waiting

@@ -48,7 +48,7 @@ from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.backoff import FULL_JITTER, pause_after
 from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending, unobserved_context
+from mesh.transport.tasks import resolve_if_pending, settle_if_pending, unobserved_context
 from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_MESSAGES = 256  # in flight to one receiver, whose queue holds four times as many
@@ -192,8 +192,7 @@ class Outbox:
 
         def lost(fault: StorageFault) -> None:
             self._shares.take(to, -message.size)
-            if not stored.done():
-                stored.set_exception(StorageFailed(f"the message was not stored: {fault}"))
+            settle_if_pending(stored, StorageFailed(f"the message was not stored: {fault}"))
 
         self._append([message], deletes, saved, lost)
         await stored

@@ -29,6 +29,7 @@ from mesh.transport.dialing.dialer import Dialer
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
+from mesh.transport.tasks import resolve_if_pending
 
 TAKEN_OVER_MAX = 256  # frames of a closed link that are relayed instead; encrypting them takes 20 ms
 FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at once it would hold up the probes (guess)
@@ -218,8 +219,7 @@ class Outgoing:
             if not soon:
                 del self._soon[peer]
         for space in self._waiting.pop((peer, lane), {}):
-            if not space.done():
-                space.set_result(None)
+            resolve_if_pending(space)
 
     def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, was_evicted: bool) -> None:
         """Relay or drop the ``frames`` that were still queued in ``lane`` when the link to ``peer`` closed.

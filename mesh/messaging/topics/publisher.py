@@ -15,6 +15,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, Env, Lane, Timer
 from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, seal
 from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.tasks import resolve_if_pending
 
 ITEM_EXTRA = 64  # bytes of memory a waiting item costs beside its own
 STAMP_BITS = 16  # bits of a timestamp below its milliseconds, as in spaces
@@ -239,8 +240,7 @@ class Publisher:
         waiting = self._waiting
         self._waiting = deque()
         for space in waiting:
-            if not space.done():
-                space.set_result(None)
+            resolve_if_pending(space)
 
 
 def _fitting(items: list[bytes], bytes_max: int) -> int:

@@ -21,6 +21,7 @@ from mesh.base.state_config import StateConfig
 from mesh.state.disk.volume import VolumeFull
 from mesh.transport.backoff import Backoff
 from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Put, Storage, StorageFault, Thread, Timer
+from mesh.transport.tasks import settle_if_pending
 
 # Records are deferred if no caller waits for them, such as the frames of peers.
 GROUP_COMMIT_DELAY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second, five share a commit
@@ -260,15 +261,7 @@ class Journal:
         if self.is_closed:
             raise StorageFault("nothing was written: the node was stopped")
         written: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-        def end(fault: StorageFault | None = None) -> None:
-            if written.done():
-                return
-            if fault is None:
-                written.set_result(None)
-            else:
-                written.set_exception(fault)
-
+        end = partial(settle_if_pending, written)
         self.append(puts, deletes, saved=end, lost=end)
         await written
 

@@ -17,6 +17,7 @@ from mesh.state.replica.model.log import Log
 from mesh.transport.backoff import pause_after
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.tasks import resolve_if_pending
 
 ASKS_MAX = 4096  # requests that wait for a commit here; beyond that the oldest is dropped
 AGAIN_S = 0.5  # a member without a link is asked again after this time, since a relay may drop the request
@@ -40,8 +41,7 @@ class _Confirm:
 
     def give_up(self) -> None:
         """Fail the call, because its deadline has passed or the node stops."""
-        if not self.verdict.done():
-            self.verdict.set_result(False)
+        resolve_if_pending(self.verdict, False)
 
 
 class Confirmations:

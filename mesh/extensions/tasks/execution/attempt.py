@@ -43,7 +43,7 @@ from mesh.extensions.tasks.journal.errors import TookTooLong
 from mesh.extensions.tasks.journal.large_values import large_of
 from mesh.extensions.tasks.journal.operation_names import TIMER
 from mesh.extensions.tasks.journal.status import Outcome, Status
-from mesh.transport.tasks import OBSERVER, start_later
+from mesh.transport.tasks import OBSERVER, resolve_if_pending, start_later
 
 if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lease import Claim
@@ -284,8 +284,7 @@ class RunningAttempt:
         if main is not None and not main.cancelled():
             # If the attempt is over already, nothing else retrieves the exception, and asyncio would log that.
             main.exception()
-        if not self._over.done():
-            self._over.set_result(None)
+        resolve_if_pending(self._over)
 
     def give_up(self) -> None:
         """Stop waiting for an interrupted function."""

@@ -29,6 +29,7 @@ from mesh.extensions.tasks.journal.entries import Called, Cancelled, Cleared, Jo
 from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.journal.operation_names import CANCEL
 from mesh.transport.bounded_dict import BoundedDict
+from mesh.transport.tasks import resolve_if_pending
 
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
@@ -380,8 +381,7 @@ class CallOrder:
     def _release(self) -> None:
         while self._held and not self.holds(self._held[0].position):
             held = heappop(self._held)
-            if not held.released.done():
-                held.released.set_result(None)
+            resolve_if_pending(held.released)
 
     # -- calls that wait for a cancel --------------------------------------------------------------------------------
 

@@ -41,6 +41,7 @@ from mesh.state.replica.writing.signer import FrameBatcher
 from mesh.state.replica.writing.undone import UndoneWrites
 from mesh.transport.base import MILLISECOND, Put, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
+from mesh.transport.tasks import resolve_if_pending, settle_if_pending
 from mesh.trust.statements import is_own_space
 
 DELETE_S = 8.0  # guess: a flush waits this long for deletes to free a full volume
@@ -304,8 +305,7 @@ class LogWriter:
             if seq > self.own.saved.seq:
                 return
             self._flushes.popleft()
-            if not flush.done():
-                flush.set_result(None)
+            resolve_if_pending(flush)
 
     def _on_own_lost(self, fault: StorageFault) -> None:
         if self.own.unsaved or self._batcher.items:
@@ -327,8 +327,7 @@ class LogWriter:
     def fail_flushes(self, lost: MeshError) -> None:
         while self._flushes:
             _, flush = self._flushes.popleft()
-            if not flush.done():
-                flush.set_exception(lost)
+            settle_if_pending(flush, lost)
 
     def on_recovered(self) -> None:
         """Accept writes again after a disk fault. A stale document is rebuilt first; each write retries that."""
