@@ -21,6 +21,7 @@ from mesh.extensions.agents.records import AgentRecord
 from mesh.extensions.agents.results import as_type
 from mesh.messaging.content.spans import parent_text
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import cancel_and_wait
 
 _END = object()
 
@@ -74,8 +75,7 @@ class RemoteAnswers(Answers):
 
     async def aclose(self) -> None:
         if (coming := self._pending) is not None:
-            coming.cancel()
-            await asyncio.gather(coming, return_exceptions=True)
+            await cancel_and_wait([coming])
         await self._source.aclose()
 
     def __del__(self) -> None:

@@ -36,7 +36,7 @@ from mesh.extensions.brokers.broker import (
 )
 from mesh.extensions.brokers.read_ahead import USUAL_DELIVERIES
 from mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import cancel_and_wait, start_later
 
 CLAIM_AFTER_S = 5.0  # then the entries of a silent consumer go to another one; a live one renews them every second
 CATCH_UP_S = 0.1  # interval between checks of the entries that an earlier consumer has left
@@ -304,8 +304,7 @@ class RedisChannel(_Redis):
     async def __aexit__(self, *error: object) -> None:
         try:
             if self._listening is not None:
-                self._listening.cancel()
-                await asyncio.gather(self._listening, return_exceptions=True)
+                await cancel_and_wait([self._listening])
         finally:
             await super().__aexit__(*error)
 

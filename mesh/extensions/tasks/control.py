@@ -33,6 +33,7 @@ from mesh.extensions.tasks.lookup import Tasks, find_task
 from mesh.extensions.tasks.rights import READ_TASKS
 from mesh.extensions.tasks.store.listing import TaskSummary
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import cancel_and_wait
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import Need
 from mesh.trust.statements import Access
@@ -354,8 +355,7 @@ class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
                     event = await next_event
                 finally:
                     # The generator cannot be closed while that task still runs in it.
-                    next_event.cancel()
-                    await asyncio.gather(next_event, return_exceptions=True)
+                    await cancel_and_wait([next_event])
                 if event is None:
                     return
                 yield _event_fields(node, task, event)

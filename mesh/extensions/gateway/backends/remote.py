@@ -8,6 +8,7 @@ from typing import Any
 
 from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
 from mesh.messaging.content.part import Part
+from mesh.transport.tasks import cancel_and_wait
 
 UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
 INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})
@@ -60,8 +61,7 @@ class Remote:
                 yield part
             yield sending.result()
         finally:
-            sending.cancel()
-            await asyncio.gather(sending, return_exceptions=True)
+            await cancel_and_wait([sending])
 
     async def handle_interrupt(self) -> None:
         """Report with the next turn that the user interrupted the last reply. Cancelling ``reply`` also does this."""

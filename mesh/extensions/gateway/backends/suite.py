@@ -20,6 +20,7 @@ from mesh.extensions.agents.agent import Agent
 from mesh.extensions.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Turn
 from mesh.extensions.gateway.backends.remote import Remote
 from mesh.messaging.content.part import Part
+from mesh.transport.tasks import cancel_and_wait
 
 PARTNER = "partner"
 
@@ -117,8 +118,7 @@ async def test_an_interrupted_agent_learns_of_it(talk: Any) -> None:
     waiting = asyncio.ensure_future(anext(stream))
     done, _ = await asyncio.wait((waiting,), timeout=0.2)
     assert not done
-    waiting.cancel()
-    await asyncio.gather(waiting, return_exceptions=True)
+    await cancel_and_wait([waiting])
     await stream.aclose()
     assert "interrupted" in (await remote.reply("hello")).text
     assert (await remote.reply("again")).text == "c1: again"

@@ -18,6 +18,7 @@ from mesh.extensions.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
 from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system.network import allow_restart, keep_accepting
+from mesh.transport.tasks import cancel_and_wait
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
 
@@ -104,5 +105,4 @@ async def beside(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+        await cancel_and_wait([running])
