@@ -14,7 +14,7 @@ import msgspec
 from mesh.base.loggers import escaping_logger
 from mesh.base.machines import machine_from
 from mesh.control.data_directories import used_directories
-from mesh.transport.system.files import remove, replace, sync_folder
+from mesh.transport.system.files import write_atomically
 from mesh.transport.system.machine_ids import machine_ids
 from mesh.transport.system.private_files import create_private
 
@@ -102,13 +102,4 @@ def remember_pairing(data: Path, mesh: str, name: str, secret: str | None) -> No
 def write_private(path: Path, text: str) -> None:
     """Replace the file by one that only its owner can read. After a crash it is the old or the new one."""
     draft = path.with_name(f".{path.name}.{os.getpid()}.new")
-    remove(draft)
-    try:
-        with create_private(draft) as file:
-            file.write(f"{text}\n".encode())
-            file.flush()
-            os.fsync(file.fileno())
-        replace(draft, path)
-    finally:
-        remove(draft)
-    sync_folder(path.parent)
+    write_atomically(path, f"{text}\n".encode(), draft=draft, create=create_private)

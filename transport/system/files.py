@@ -73,6 +73,22 @@ def replace(source: Path, target: Path) -> None:
         source.replace(target)
 
 
+def write_atomically(
+    target: Path, data: bytes, *, draft: Path, create: Callable[[Path], BinaryIO] = lambda path: path.open("xb")
+) -> None:
+    """Replace ``target`` durably, by way of the temporary file ``draft``. A crash leaves the old or the new content."""
+    remove(draft)
+    try:
+        with create(draft) as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        replace(draft, target)
+    finally:
+        remove(draft)
+    sync_folder(target.parent)
+
+
 def rename_new(source: Path, target: Path) -> None:
     """As ``replace``, but raises ``FileExistsError`` if ``target`` exists."""
     if sys.platform == "win32":

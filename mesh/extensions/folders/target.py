@@ -32,7 +32,7 @@ from mesh.extensions.folders.tree import (
     parents,
     problem_on_windows,
 )
-from mesh.transport.system.files import open_without_waiting, remove, replace, sync_folder
+from mesh.transport.system.files import open_without_waiting, remove, replace, sync_folder, write_atomically
 
 RECORDS = ".gossamer-folder"
 NAMED_MAX = 10  # how many invalid names one error lists
@@ -90,14 +90,8 @@ class Target:
             with suppress(FileNotFoundError, NotADirectoryError):
                 sync_folder(directory)
         self._changed_directories.clear()
-        temporary = self._partial / "ledger"
-        remove(temporary)
-        with temporary.open("xb") as file:
-            file.write(msgspec.json.encode(self.ledger, order="sorted"))
-            file.flush()
-            os.fsync(file.fileno())
-        replace(temporary, self._ledger_file)
-        sync_folder(self.records)
+        ledger = msgspec.json.encode(self.ledger, order="sorted")
+        write_atomically(self._ledger_file, ledger, draft=self._partial / "ledger")
 
     # -- names -------------------------------------------------------------------------------------------------------
 

@@ -15,13 +15,12 @@ because opening that already changes it: SQLite recovers its log, and a file tha
 
 from __future__ import annotations
 
-import os
 import re
 import stat
 from pathlib import Path
 
 from mesh.base.errors import StorageFault, UnknownDataFormat
-from mesh.transport.system.files import replace, sync_folder
+from mesh.transport.system.files import write_atomically
 
 FORMAT = 6
 FILE = "state.format"
@@ -56,13 +55,4 @@ def read_format(directory: Path) -> int | None:
 
 def write_format(directory: Path) -> None:
     """Store ``FORMAT`` atomically and durably. The caller holds the lock of the directory. Raises ``OSError``."""
-    draft = directory / f".{FILE}.new"
-    try:
-        with draft.open("wb") as file:
-            file.write(b"%d\n" % FORMAT)
-            file.flush()
-            os.fsync(file.fileno())
-        replace(draft, directory / FILE)
-    finally:
-        draft.unlink(missing_ok=True)
-    sync_folder(directory)
+    write_atomically(directory / FILE, b"%d\n" % FORMAT, draft=directory / f".{FILE}.new")

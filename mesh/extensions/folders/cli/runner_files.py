@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from mesh.extensions.folders.head import Head
-from mesh.transport.system.files import remove, replace, sync_folder
+from mesh.transport.system.files import write_atomically
 from mesh.transport.system.paths import quote_reserved
 
 ASSIGNMENT_VARIABLE = "_GOSSAMER_RUNNER"
@@ -74,16 +74,7 @@ class RunnerFiles:
     def mark_good(self, head: Head) -> None:
         if head == self.last_good():
             return
-        temporary = self._good.with_suffix(".new")
-        try:
-            with temporary.open("wb") as file:
-                file.write(msgspec.json.encode(head))
-                file.flush()
-                os.fsync(file.fileno())
-            replace(temporary, self._good)
-        finally:
-            remove(temporary)
-        sync_folder(self.root)
+        write_atomically(self._good, msgspec.json.encode(head), draft=self._good.with_suffix(".new"))
 
     def prune(self, but: Collection[Head | None]) -> None:
         """Remove the directories of all other versions than these and the last good one."""
