@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import json
 import math
-import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Any
@@ -18,6 +17,7 @@ import msgspec
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, unpack
+from crdt.engine.json_values import escape_controls
 from crdt.export.capture import MAIN, Capture
 from crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
 from crdt.export.records import Marks
@@ -29,7 +29,6 @@ EXACT_INT_MAX = (1 << 53) - 1  # JavaScript and jq round larger ones when they r
 PART_LENGTH = 64 << 10  # characters: some milliseconds of work
 
 _to_json = json.JSONEncoder(ensure_ascii=False).encode
-_CONTROLS = re.compile("[\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff]")  # editors and terminals act on these
 
 
 def encode(capture: Capture, space: str = MAIN) -> Iterator[str]:
@@ -43,19 +42,15 @@ def encode(capture: Capture, space: str = MAIN) -> Iterator[str]:
         pieces.append(piece)
         length += len(piece)
         if length >= PART_LENGTH:
-            yield _escaped("".join(pieces))
+            yield escape_controls("".join(pieces))
             pieces = []
             length = 0
-    yield _escaped("".join(pieces)) + "\n"
+    yield escape_controls("".join(pieces)) + "\n"
 
 
 def has_tag(keys: Iterable[str]) -> bool:
     """Whether an object with these keys is read as a tag."""
     return any(key.startswith("$") for key in keys)
-
-
-def _escaped(text: str) -> str:
-    return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def _fields(capture: Capture, space: str) -> Iterator[tuple[str, Iterable[str]]]:

@@ -8,44 +8,22 @@ from __future__ import annotations
 import base64
 import json
 import math
-import re
 from collections.abc import Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from crdt.core.value import Value
+from crdt.engine.json_values import escape_controls, is_tag
 from crdt.table_files.problems import BadCell, quoted
 from crdt.tables.shape import options_at
 from crdt.typed.forms import Form
 
-TAGS = ("$bytes", "$float", "$dict")
-
-_CONTROLS = re.compile("[\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff]")  # editors and terminals act on these
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def to_json(value: Value) -> str:
     """``value`` on one line."""
-    return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", _encode(value))
-
-
-def tagged(value: Value) -> Any:
-    """``value`` in the types of JSON."""
-    match value:
-        case bytes():
-            return {"$bytes": base64.b64encode(value).decode()}
-        case float() if math.isinf(value):
-            return {"$float": repr(value)}
-        case list():
-            return [tagged(item) for item in value]
-        case dict():
-            entries = {key: tagged(entry) for key, entry in value.items()}
-            return {"$dict": entries} if _is_tag(value) else entries
-    return value
-
-
-def _is_tag(value: dict[str, Any]) -> bool:
-    return len(value) == 1 and next(iter(value)) in TAGS
+    return escape_controls(_encode(value))
 
 
 def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -108,7 +86,7 @@ def _number(number: Decimal | int, classes: set[Any]) -> Value:
 
 
 def _object(value: dict[str, Any], options: Sequence[Form]) -> Value:
-    match value if _is_tag(value) else None:
+    match value if is_tag(value) else None:
         case {"$bytes": str(text)}:
             return read_bytes(text)
         case {"$float": "inf" | "-inf" as text}:
