@@ -41,6 +41,7 @@ Manner = Literal[
     "forge", "mutate", "equivocate", "replay", "withhold", "flood", "insult", "future", "contradict", "overstep",
     "smuggle", "purge", "rewrite",
 ]  # fmt: skip
+Forge = Callable[[SignedFrame], tuple[int, list[bytes]]]  # returns another timestamp and other items for a frame
 AGAINST_RIGHTS = "overstep", "smuggle"  # the manners that need a mesh by invitation
 ONE_IN = 3  # "mutate" alters one in this number of relayed frames
 REPLAYED_MAX = 2000  # received frames that "replay" keeps; the oldest are dropped first
@@ -187,57 +188,86 @@ def _withhold(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     return undo_all(swap(spaces.logs, "frames_after", none_after), swap(spaces.logs, "frame_at", no_push))
 
 
-def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    """Write a second history in a document with the same actor, and send it to every second peer."""
+def _fork(
+    node: SimNode, fault: Fault, logs: Any, is_own: Callable[[Any], bool], forge: Forge, heads: dict[Origin, bytes]
+) -> Callable[[], None]:
+    """Push forged versions of the node's own frames to every second peer. They continue the hashes in ``heads``."""
     runtime = node.inside
-    spaces = runtime.spaces
-    identity = runtime.identity
-    mesh = runtime.mesh
-    replica = spaces._replica("main")
-    log = replica.writer.own
-    shadow = Document(replica.doc.actor, lambda: world.loop.now // MILLISECOND, keep_history=False)
-    shadow.join(replica.doc.snapshot(), events=False)
-    heads: dict[Origin, bytes] = {log.slot.origin: log.head.hash}
+    links = runtime.dialer.links
+    push = runtime.serving.push
     forged_frames: dict[int, bytes] = {}
-    changes: list[Any] = []
-    shadow.on_change = changes.append
 
     def conflicting_frame(raw: bytes) -> bytes:
         frame = parse(raw)
         if frame.first not in forged_frames:
-            changes.clear()
-            for number in range(frame.count):
-                shadow.register("forked").set(f"lie {frame.first + number}")
+            hlc, items = forge(frame)
             other = seal(
-                identity,
-                mesh,
+                runtime.identity,
+                runtime.mesh,
+                kind=frame.kind,
                 stream=frame.stream,
                 log=frame.origin.log,
                 first=frame.first,
                 count=frame.count,
-                hlc=changes[0].hlc,
-                previous=heads[frame.origin],
-                items=[change.item() for change in changes],
+                hlc=hlc,
+                previous=heads.get(frame.origin, frame.previous),
+                items=items,
             )
             heads[frame.origin] = other.digest
             forged_frames[frame.first] = other.raw
         fault.fire()
         return forged_frames[frame.first]
 
-    links = runtime.dialer.links
-    push = runtime.serving.push
-
     def push_both_histories(held: Any, peers: Iterable[Any]) -> None:
-        if held.slot.origin != log.slot.origin:
+        if not is_own(held.slot):
             push(held, tuple(peers))
             return
-        raw = spaces.logs.frame_at(held.slot, held.first)
+        raw = logs.frame_at(held.slot, held.first)
         deceived = sorted(links)[::2]
         for peer in peers:
             if raw is not None and peer in links:
                 links[peer].try_send(Lane.BROADCAST, conflicting_frame(raw) if peer in deceived else raw)
 
     return swap(runtime.serving, "push", push_both_histories)
+
+
+def _first_frame(runtime: Any, stream: str, log: bytes, hlc: int, item: bytes) -> SignedFrame:
+    """Sign ``item`` as the beginning of a new log."""
+    return seal(
+        runtime.identity,
+        runtime.mesh,
+        stream=stream,
+        log=log,
+        first=1,
+        count=1,
+        hlc=hlc,
+        previous=bytes(16),
+        items=[item],
+    )
+
+
+def _stubs(replica: Any) -> dict[Origin, Any]:
+    return {origin: parse_stub(log.tip or log.stub) for origin, log in replica.logs.items() if log.head.seq}
+
+
+def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
+    """Write a second history in a document with the same actor, and send it to every second peer."""
+    runtime = node.inside
+    replica = runtime.spaces._replica("main")
+    log = replica.writer.own
+    shadow = Document(replica.doc.actor, lambda: world.loop.now // MILLISECOND, keep_history=False)
+    shadow.join(replica.doc.snapshot(), events=False)
+    changes: list[Any] = []
+    shadow.on_change = changes.append
+
+    def forge(frame: SignedFrame) -> tuple[int, list[bytes]]:
+        changes.clear()
+        for number in range(frame.count):
+            shadow.register("forked").set(f"lie {frame.first + number}")
+        return changes[0].hlc, [change.item() for change in changes]
+
+    heads = {log.slot.origin: log.head.hash}
+    return _fork(node, fault, runtime.spaces.logs, lambda slot: slot.origin == log.slot.origin, forge, heads)
 
 
 class _Patchable:
@@ -317,17 +347,7 @@ def _flood(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
                 changes: list[Any] = []
                 writer.on_change = changes.append
                 writer.register("flood").set(rng.randrange(1 << 30))
-                frame = seal(
-                    runtime.identity,
-                    runtime.mesh,
-                    stream="flood",
-                    log=log,
-                    first=1,
-                    count=1,
-                    hlc=changes[0].hlc,
-                    previous=bytes(16),
-                    items=[changes[0].item()],
-                )
+                frame = _first_frame(runtime, "flood", log, changes[0].hlc, changes[0].item())
                 fault.fire()
                 if not link.try_send(Lane.BROADCAST, frame.raw):
                     break
@@ -364,47 +384,15 @@ def _future(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 
 def _contradict(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     """Send every second peer other messages under the same numbers. The node ignores all proofs of its fork."""
-    runtime = node.inside
-    topics = runtime.topics
-    links = runtime.dialer.links
-    push = runtime.serving.push
-    heads: dict[Origin, bytes] = {}
-    forged_frames: dict[int, bytes] = {}
+    topics = node.inside.topics
 
-    def conflicting_frame(raw: bytes) -> bytes:
-        frame = parse(raw)
-        if frame.first not in forged_frames:
-            items = [msgpack.packb(["lies", msgpack.packb(frame.first + number)]) for number in range(frame.count)]
-            other = seal(
-                runtime.identity,
-                runtime.mesh,
-                kind=frame.kind,
-                stream=frame.stream,
-                log=frame.origin.log,
-                first=frame.first,
-                count=frame.count,
-                hlc=frame.hlc,
-                previous=heads.get(frame.origin, frame.previous),
-                items=items,
-            )
-            heads[frame.origin] = other.digest
-            forged_frames[frame.first] = other.raw
-        fault.fire()
-        return forged_frames[frame.first]
-
-    def push_both_histories(held: Any, peers: Iterable[Any]) -> None:
-        if held.slot != topics._logs.own.slot:
-            push(held, tuple(peers))
-            return
-        raw = topics.frame_at(held.slot, held.first)
-        deceived = sorted(links)[::2]
-        for peer in peers:
-            if raw is not None and peer in links:
-                links[peer].try_send(Lane.BROADCAST, conflicting_frame(raw) if peer in deceived else raw)
+    def forge(frame: SignedFrame) -> tuple[int, list[bytes]]:
+        numbers = range(frame.first, frame.last + 1)
+        return frame.hlc, [msgpack.packb(["lies", msgpack.packb(number)]) for number in numbers]
 
     swap(topics, "on_proof", lambda peer, proof: None)
     swap(topics, "on_ihave", lambda peer, message: None)
-    return swap(runtime.serving, "push", push_both_histories)
+    return _fork(node, fault, topics, lambda slot: slot == topics._logs.own.slot, forge, heads={})
 
 
 def _overstep(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
@@ -435,23 +423,12 @@ def _smuggle(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
         changes: list[Any] = []
         writer = Document(str(Origin.of(identity.id, log)), on_change=changes.append)
         writer.set("cooks").add(bytes(rng.choice([other for other in world.nodes if other is not node]).node.id))
-        return seal(
-            identity,
-            mesh,
-            stream=stream,
-            log=log,
-            first=1,
-            count=1,
-            hlc=changes[0].hlc + rng.randrange(1 << 30),
-            previous=bytes(16),
-            items=[changes[0].item()],
-        )
+        return _first_frame(runtime, stream, log, changes[0].hlc + rng.randrange(1 << 30), changes[0].item())
 
     def snapshot(replica: Any) -> bytes:
         """Return a snapshot of all that this node shows, with the authentic heads of its logs."""
         replica.writer.seal()
-        stubs = {origin: parse_stub(log.tip or log.stub) for origin, log in replica.logs.items() if log.head.seq}
-        return bytes(Snapshot(replica.name, stubs, replica.doc.snapshot()).seal(identity, mesh))
+        return bytes(Snapshot(replica.name, _stubs(replica), replica.doc.snapshot()).seal(identity, mesh))
 
     def act() -> None:
         replicas = sorted(runtime.spaces._replicas.values(), key=lambda replica: replica.name != "main")
@@ -518,10 +495,8 @@ def _rewrite(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
         if replica.writer.own.saved != replica.writer.own.head:
             return
         log = LOG_BEGINS + rng.randbytes(LOG_BYTES - len(LOG_BEGINS))
-        frame = seal(identity, mesh, stream="main", log=log, first=1, count=1, hlc=1, previous=bytes(16), items=[b"0"])
-        stubs = {
-            origin: parse_stub(other.tip or other.stub) for origin, other in replica.logs.items() if other.head.seq
-        }
+        frame = _first_frame(runtime, "main", log, hlc=1, item=b"0")
+        stubs = _stubs(replica)
         for number, link in enumerate(links_of(node)):
             lie = Document.load(replica.doc.snapshot(), str(frame.origin), clock_ms=lambda: 0)
             lie.text("rewritten").append(str(number))
