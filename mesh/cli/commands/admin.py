@@ -44,6 +44,17 @@ def _entropy(size: int) -> bytes:
     return SystemEnv.entropy(size)
 
 
+def read_trust(data: Path | None, mesh: str | None) -> Trust:
+    """Fetch the statements of any running member."""
+    from mesh.trust.trust import Trust
+
+    with client_of(data, mesh, is_any=True) as client:
+        statements = client.ask("trust.statements")["statements"]
+    trust = Trust(statements[0])
+    trust.add(statements)
+    return trust
+
+
 @contextmanager
 def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, dict[str, Any]]]:
     """Connect to a member of the mesh of ``key``. Yield the client, its trust statements, and the raw response."""
@@ -187,11 +198,7 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
 @node_options
 def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List every key that has used an invitation. That includes clients and revoked keys."""
-    from mesh.trust.trust import Trust
-
-    with client_of(data, mesh, is_any=True) as client:
-        statements = client.ask("trust.statements")["statements"]
-    (trust := Trust(statements[0])).add(statements)
+    trust = read_trust(data, mesh)
     rows = [
         {"name": each.name, "id": str(key), "kind": _kind(each), **trust.describe(key)}
         for key, each in sorted(trust.invitees.items(), key=lambda pair: (pair[1].name, pair[0]))

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.commands.admin import Revoker, administer, force_option, key_option, report_absent
+from mesh.cli.commands.admin import Revoker, administer, force_option, key_option, read_trust, report_absent
 from mesh.cli.input.group import Command
-from mesh.cli.input.options import F, client_of, join_options, node_options
+from mesh.cli.input.options import F, join_options, node_options
 from mesh.cli.input.times import now_ms
 from mesh.cli.output.printer import Output, complain
 from mesh.control.errors import ControlError
@@ -151,11 +151,8 @@ def give(
 def list_grants(name: str | None, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List the grants of NAME, or all."""
     from mesh.trust.statements import Grant
-    from mesh.trust.trust import Trust
 
-    with client_of(data, mesh, is_any=True) as client:
-        statements = client.ask("trust.statements")["statements"]
-    (trust := Trust(statements[0])).add(statements)
+    trust = read_trust(data, mesh)
     names = {each.statement.name for each in trust.held.values() if isinstance(each.statement, Grant)}
     _show(trust, [*names] if name is None else [name], as_json)
 

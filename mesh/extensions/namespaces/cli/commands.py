@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import click
 
 from mesh.base.own_names import RESERVED_NAMESPACES
-from mesh.cli.commands.admin import Revoker, administer, key_option
+from mesh.cli.commands.admin import Revoker, administer, key_option, read_trust
 from mesh.cli.input.group import Command
-from mesh.cli.input.options import client_of, join_options, node_options
+from mesh.cli.input.options import join_options, node_options
 from mesh.cli.output.printer import Output, complain
 from mesh.control.errors import ControlError
 
@@ -82,11 +82,7 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
 @node_options
 def list_private(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List the private namespaces. Each has those who may write and those who may only read."""
-    from mesh.trust.trust import Trust
-
-    with client_of(data, mesh, is_any=True) as client:
-        statements = client.ask("trust.statements")["statements"]
-    (trust := Trust(statements[0])).add(statements)
+    trust = read_trust(data, mesh)
     _show(trust, sorted(trust.private), as_json)
 
 
