@@ -24,6 +24,8 @@ import struct
 from collections.abc import Sequence
 from typing import Any
 
+from crdt.core.array_parts import array_header
+
 from .base import FRAME_BYTES_MAX
 from .errors import FrameInvalid
 from .identity import LOG_BEGINS, MESH_ID_BYTES, SIGNATURE_BYTES, Identity, Mesh, Origin, Suite, origin_of, verify
@@ -58,13 +60,6 @@ def is_signed_frame(raw: bytes) -> bool:
 def kind_of(raw: bytes) -> int:
     """Return the kind in the header of an unchecked frame, or 0 if it is too short to have one."""
     return raw[1] if len(raw) > 1 else 0
-
-
-def array_header(items: int) -> bytes:
-    """Return the MessagePack header of an array with ``items`` entries."""
-    if items < 16:
-        return bytes((0x90 | items,))
-    return b"\xdc" + items.to_bytes(2, "big")
 
 
 class SignedFrame:

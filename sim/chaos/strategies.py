@@ -12,6 +12,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
+from mesh.transport.base import MILLISECOND
 from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.crash_points import POINTS
@@ -19,7 +20,6 @@ from sim.chaos.draws import CLASSES, OF_CONNECTIONS, PERMANENT
 
 Parameters = Callable[[list[str]], st.SearchStrategy[tuple[Any, ...]]]
 
-MILLISECOND = 1_000_000
 KINDS = tuple(kind for kind in CLASSES if kind not in (*PERMANENT, "point", "sigterm", *OF_CONNECTIONS))
 LENGTHS_MS = (100, 500, 2_000, 5_000)  # how long a fault lasts; the first is the simplest
 

@@ -8,13 +8,13 @@ from functools import partial
 from typing import Any
 
 from crdt import BoundExceeded, Change, CrdtError, Document, InvalidValue, LogClosed, TypeClash
+from crdt.core.array_parts import array_header
 from crdt.core.value import check_packed, pack, unpack
 from crdt.engine.json_values import from_json, to_json
 from crdt.sequence.nested import ListStore
 from crdt.types.text import TextStore
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
-from mesh.transport.frame import array_header
 from tests.acts import Action, edit_inside, random_argument
 from tests.crdt.company import collected, known, tell
 from tests.laws import require_same, require_sound, state

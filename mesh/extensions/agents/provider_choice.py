@@ -14,10 +14,10 @@ from random import Random
 from typing import Generic, TypeVar
 
 from mesh.extensions.agents.config import ScoreWeights
+from mesh.transport.base import SECOND
 
 K = TypeVar("K", bound=Hashable)
 
-SECOND = 1_000_000_000
 HALF_LIFE_NS = 5 * SECOND  # half-life of a measurement's weight: a change shows within ten seconds
 NEAR = 0.1  # scores that differ by less are equally good: measurements vary that much (a guess)
 EQUAL = 0.01  # between two scores that differ by less, the choice is random

@@ -18,11 +18,11 @@ from mesh.extensions.tasks.journal.spans import attributes_of, error_of, origin_
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.lookup import find_task
 from mesh.messaging.content.spans import error_text, name_of
+from mesh.transport.base import MILLISECOND
 
 READ_S = 3.0  # for all journals of one trace
 TASKS_MAX = 200  # journals that are read for one trace
 DAY_MS = 86_400_000
-MILLISECOND = 1_000_000
 OPERATIONS = {
     "step": "step", "try": "step", "once": "once", "question": "question", "sleep": "sleep", "attempt": "attempt",
     "started": "restart",

@@ -15,7 +15,7 @@ from uvicorn.protocols.http.auto import AutoHTTPProtocol
 from mesh.extensions.gateway.base.stopping import OPEN_S
 from mesh.extensions.http.request_checks import App
 from mesh.extensions.http.tls import CLIENT, Tls, name_in
-from mesh.transport.address import split_address
+from mesh.transport.address import join_address, split_address
 from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system.network import allow_restart, keep_accepting
 from mesh.transport.tasks import cancel_and_wait
@@ -69,7 +69,7 @@ def listen(address: str) -> socket.socket:
 
 def address_of(listening: socket.socket) -> str:
     host, port = listening.getsockname()[:2]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return join_address(host, port)
 
 
 @contextlib.asynccontextmanager

@@ -15,6 +15,7 @@ from mesh.cli.commands.dangers import dry_run_option, is_dry_run, yes_option
 from mesh.cli.input.group import Group
 from mesh.cli.input.options import F, client_of, join_arguments, node_options
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.process.plugin import with_options
 from mesh.extensions.agents.cli.files import read_input, value_parameters
 
 if TYPE_CHECKING:
@@ -93,16 +94,10 @@ def _target_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return node_options(run)
 
 
-def _filter_options(function: F) -> F:
-    for option in reversed(_FILTERS):
-        function = option(function)
-    return function
-
-
 def _selection_options(function: F) -> F:
     """Add the options of a command that ``_command_many`` can give."""
     every = click.option("--all", "is_all", is_flag=True, help="All tasks to which this applies.")
-    return every(_filter_options(yes_option(dry_run_option(function))))
+    return with_options([every, *_FILTERS, yes_option, dry_run_option])(function)
 
 
 def _filters(*, states: tuple[str, ...], since: str | None, **others: Any) -> Filters:
@@ -206,7 +201,7 @@ def submit(
 
 @task.command(name="list")
 @click.option("--open", "is_open", is_flag=True, help="Only tasks that have not ended.")
-@_filter_options
+@with_options(_FILTERS)
 @click.option(
     "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
     help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
