@@ -248,7 +248,7 @@ DAMAGED = {
     "is reserved": exported('1}, "tables": {"$gossamer/z": {}'),
     "z: the key 'k' appears twice": exported('{"k": 1, "k": 2}'),
     "z[1]: unknown type '$countr'": exported('[1, {"$countr": 1}]'),
-    "z: a key that begins with $": exported('{"$counter": 1, "k": 2}'),
+    "z: a type tag (a key that begins with $)": exported('{"$counter": 1, "k": 2}'),
     "z: $counter must be an integer": exported('{"$counter": true}'),
     "z: a bounded counter cannot": exported('{"$bounded": -1}'),
     "z: counter of 100 bits": exported(f'{{"$counter": {2**99}}}'),
