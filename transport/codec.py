@@ -83,7 +83,7 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
         try:
             value: Value = msgpack.unpackb(raw, strict_map_key=True, ext_hook=_no_extension, max_ext_len=0)
         except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
-            raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
+            raise ValueRefused(f"malformed value: invalid MessagePack ({type(wrong).__name__})") from None
         # The check is slow. Skip it if the bytes can hold neither deep nesting, nor a NaN, nor bytes as a key.
         if heads > DEPTH_MAX or _MAY_BE_INVALID.search(raw):
             _check(value, 0, CONTAINERS_MAX, "")
@@ -117,7 +117,7 @@ def decode_extended(raw: bytes) -> Any:
     except ValueRefused:
         raise
     except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
-        raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
+        raise ValueRefused(f"malformed value: invalid MessagePack ({type(wrong).__name__})") from None
     check_nesting(value)
     if _encode_unsorted(value) != raw:
         raise ValueRefused("the MessagePack encoding is not canonical")
@@ -154,7 +154,7 @@ def _decode_plain(raw: bytes) -> Value:
     try:
         value: Value = _decode(raw)
     except (msgspec.MsgspecError, ValueError) as wrong:
-        raise ValueRefused(f"malformed value ({type(wrong).__name__})") from None
+        raise ValueRefused(f"malformed value: invalid MessagePack ({type(wrong).__name__})") from None
     kind = type(value)
     if kind is bytes:
         # The length shows whether the header is the shortest one. Encoding again would copy the value.

@@ -65,7 +65,7 @@ def earlier_ids(doc: DocumentWriter, key: str, before: str | datetime) -> list[s
             found.update(_keys_below(store, end))
     if isinstance(before, str) and _DATE.match(before) and any(map(_ADDED_ID.fullmatch, found)):
         raise InvalidValue(
-            f"as an id, {before!r:.80} would delete records of `add` regardless of age: pass a datetime, not a str"
+            f"{before!r:.80} would be read as an id, and expire records of any age: pass a datetime, not a str"
         )
     return sorted(found if isinstance(before, str) else filter(_ADDED_ID.fullmatch, found))
 

@@ -41,7 +41,7 @@ class OutlinedModel:
         fields = _read(self._type, self.normalised(plain) if self.shape.is_nested else plain)
         for field in self._type.fields:
             if field.key not in fields:
-                raise InvalidValue(f"only the model knows the default of {field.key!r}")
+                raise InvalidValue(f"the record lacks {field.key!r}, and its default needs the model's class")
         values = {name: fields[field.key] for name, field in self.columns.items()}
         for name, absence in self.absences.items():
             values[absence] = self.columns[name].key not in plain

@@ -136,7 +136,7 @@ def _read(raw: bytes) -> MemberRecord:
     if not is_name(body.name) or body.incarnation > INCARNATION_MAX:
         raise ValueError("a member record has an invalid name or incarnation")
     if not all(address.isascii() and address.isprintable() for address in body.addresses):
-        raise ValueError("printable addresses")
+        raise ValueError("a member record has an address that is not printable ASCII")
     node = NodeId(body.node)
     return MemberRecord(
         node=node,

@@ -218,7 +218,7 @@ class StreamsExtension(Extension):
                         received.clear()
                         yield getattr(event, event.WhichOneof("payload"))
             except NoHandler:
-                raise UnsupportedOperationError(f"the task {id} is at an older gateway: get it instead") from None
+                raise UnsupportedOperationError(f"an older gateway runs the task {id}: poll GetTask") from None
             finally:
                 await pieces.aclose()
 

@@ -155,7 +155,7 @@ class Tasks:
         info = info_of(context)
         message = params.message
         if message.context_id and message.context_id != context_of(task):
-            raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
+            raise InvalidParamsError(f"the task {task.id} does not belong to the context {message.context_id!r}")
         command = from_value(message.metadata).get(CONTROL)
         before = task.known.seq
         with a2a_errors(UnsupportedOperationError), info.access.authorized("task", task.known.task.name):

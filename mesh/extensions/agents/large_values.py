@@ -53,7 +53,7 @@ def check_bytes(size: int, what: str) -> None:
     """Raise ``ValueRefused`` if ``size`` is above the limit."""
     if size > VALUE_BYTES_MAX:
         limit = f"the limit of {VALUE_BYTES_MAX >> 20} MiB"
-        raise ValueRefused(f"{size} bytes are above {limit}; pass a URL, or the name of a blob", what)
+        raise ValueRefused(f"the size of {size} bytes exceeds {limit}; pass a URL, or the name of a blob", what)
 
 
 @dataclass(slots=True)

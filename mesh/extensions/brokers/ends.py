@@ -117,9 +117,7 @@ class Ends:
             return cls(broker, mesh, is_inbound, None)
         if rejected == SOURCE:
             if not (is_inbound and broker.create(broker.url).can_reject):
-                raise ValueError(
-                    "this source has no dead letters of its own, as a RabbitMQ queue has: give a URL for them"
-                )
+                raise ValueError("this source has no dead letters of its own: give the URL of a dead-letter queue")
             return cls(broker, mesh, is_inbound, None, rejects_at_source=True)
         if not isinstance(rejected, Broker) and not is_url(rejected):
             raise ValueError("dead letters must go to a broker: give a URL such as redis://HOST?stream=rejected")

@@ -73,7 +73,7 @@ class Target:
         for directory in (self.records.parent, self.records, self._partial):
             directory.mkdir(exist_ok=True)
             if is_link(directory.lstat()):
-                raise FolderError(f"{directory} is a link, but a pull keeps its records there. Remove it")
+                raise FolderError(f"{directory} is a link, but a pull needs it for its metadata. Remove it")
 
     def load(self) -> None:
         try:

@@ -74,7 +74,7 @@ class Rooms:
         limits: RoomLimits | None = None,
     ) -> None:
         if inspect.iscoroutinefunction(initial):
-            raise TypeError("`initial` is not awaited: write it with `def`")
+            raise TypeError("`initial` cannot be async: write it with `def`")
         if not isinstance(node, CoreNode):
             raise TypeError(f"`Rooms` needs a `Node` that runs on your event loop, not a {type(node).__name__}")
         if not isinstance(space, str):
@@ -166,7 +166,7 @@ class Rooms:
         """The handler for a route of aiohttp that has the variable ``room``, such as ``/yjs/{room:.+}``."""
         socket = AiohttpSocket(request, self._limits.room_bytes_max)
         if not self._allows_page(socket.request):
-            raise web.HTTPForbidden(text="pages of this site may not open rooms")
+            raise web.HTTPForbidden(text="the request's Origin is not allowed to open Yjs rooms")
         await self._admit(socket, request.match_info["room"])
         return socket.response
 

@@ -36,7 +36,7 @@ def renewal_of(child: Status | None, parent: Status) -> Renewal:
 
 
 def obstacle_to(child: Status, parent: Status) -> str:
-    """Explain why the retry of ``parent`` has left ``child`` at its end. Returns "" if that needs no explanation."""
+    """Explain why the retry of ``parent`` has not resumed ``child``. Returns "" if that needs no explanation."""
     is_canceled = _was_canceled_by(parent, child)
     if not parent.retry.count or not (is_canceled or child.state == "failed"):
         return ""

@@ -275,7 +275,7 @@ class Children:
         return handle.known
 
     async def _adopt(self, attempt: RunningAttempt, operation: Operation, name: str) -> None:
-        """Record that a child is no longer stale, so that its end counts again."""
+        """Record that a child is no longer stale, so that its outcome is valid again."""
         started = self.started(name)
         self._watch(name, self.engine.task(started.id))
         await attempt.write(operation, replace(started, retries=self._status.retry.count))
@@ -283,7 +283,7 @@ class Children:
     async def _renew_if_stale(
         self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission
     ) -> None:
-        """Make sure that the child for which the function waits will have an end that counts."""
+        """Make sure that the child for which the function waits will have a valid outcome."""
         # Several branches may wait for one child. Each of them would otherwise create a replacement.
         while name in self._renewing:
             await attempt.wait(operation, lambda: name not in self._renewing)
@@ -298,7 +298,7 @@ class Children:
             self._own.notify()
 
     async def _renew(self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission) -> None:
-        """Let a stale child continue, begin anew, or keep its end: see ``child_retry``."""
+        """Let a stale child continue, restart, or keep its outcome: see ``child_retry``."""
         child = self._status.child_records[name]
         if child.is_created:
             with attempt.waiting(operation):
@@ -424,7 +424,7 @@ class Children:
             if guard is not None and guard.is_out:
                 # This node was revoked, which is no failure of the child.
                 return None
-            # Without an end the parent would wait for ever.
+            # Without an outcome the parent would wait for ever.
             log.exception("the outcome of the task %s, a child of %s, cannot be read", id, self._status.id)
             return ChildEnded(name, id, "failed", 0, error=f"its outcome cannot be read: {bug!r:.1000}")
 

@@ -67,7 +67,7 @@ class _UnknownResult:
     """A placeholder for the result of a skipped step. Branching on it raises, and as an argument it never matches."""
 
     def __bool__(self) -> NoReturn:
-        raise TypeError("the result of an added step is not known")
+        raise TypeError("the replay check does not run newly added steps, so it cannot branch on their results")
 
     def __eq__(self, other: object) -> bool:
         return bool(self)
@@ -339,7 +339,7 @@ class DryNode:
     def __getattr__(self, name: str) -> Any:
         def refuse(*_: Any, **__: Any) -> NoReturn:
             self.used = name
-            raise Fatal(f"`agent.node.{name}` is not available during a check")
+            raise Fatal(f"`agent.node.{name}` is not available during a replay check")
 
         if name.startswith("_"):
             raise AttributeError(name)

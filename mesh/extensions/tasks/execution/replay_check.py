@@ -7,7 +7,7 @@ A task is held in seven cases:
 2. A new ``once`` would begin, while one that other code has recorded was not called. It may have been renamed.
 3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
 4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
-5. A retry comes to the block of a lock that has results, and another caller has had the lock. ``leases`` finds that.
+5. A retry reaches a critical section that has results, and another caller has had the lock. ``leases`` finds that.
 6. A new ``once`` has the function and the arguments of a completed one that was not called, whatever the code.
 7. A new ``once`` would follow an answer to other data than two replays in a row have shown, whatever the code.
 
@@ -81,7 +81,7 @@ class ReplayCheck:
         return f"{text}; and {more} more" if more > 0 else text
 
     def hold_for_decision(self, reason: str) -> None:
-        """Let no new work begin until a person has decided about the block of a lock, or a lost child."""
+        """Let no new work begin until a person has decided about an interrupted critical section, or a lost child."""
         self.decision_reason = reason
         self.differences.append(reason)
         self.is_certain = True

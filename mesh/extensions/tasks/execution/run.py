@@ -1,4 +1,4 @@
-"""Runs one task on the node that owns it: takes it over, makes its attempts, and writes its end.
+"""Runs one task on the node that owns it: takes it over, makes its attempts, and records its outcome.
 
 The last entry of a run is ``Ended``, or ``Released`` if another owner is to continue. A run whose task another node has
 taken over writes neither, nor does one whose node stops while the task is parked.

@@ -21,7 +21,7 @@ TURN_POLL_S = 0.05
 def may_be_blocked(status: Status, cause: str) -> bool:
     """Return whether the owner is silent, and a takeover would do harm if a step only blocks its event loop.
 
-    A running ``once`` would lose its result. A step that has silenced an owner before would block each node in turn.
+    A running ``once`` would lose its result. A step that has stalled one owner would stall each node in turn.
     """
     if cause != "timeout" or status.left or status.retry.is_pending or status.request.do == "cancel":
         return False

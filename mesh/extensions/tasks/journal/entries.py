@@ -543,11 +543,11 @@ class Cleared(TimedEntry, frozen=True, tag="cleared"):
 
 
 class Leased(JournalEntry, frozen=True, tag="leased"):
-    """``operation`` runs in a block of ``lock``, under the lease with this ``key`` and ``token``."""
+    """``operation`` runs in a critical section of ``lock``, under the lease with this ``key`` and ``token``."""
 
     lock: str
-    step: str  # the step whose function has the block, or "" for the task's own function
-    number: int  # counts the blocks of this lock in that function, since the last checkpoint
+    step: str  # the step whose function takes the lock, or "" for the task's own function
+    number: int  # counts the acquisitions of this lock in that function, since the last checkpoint
     key: bytes
     token: int
     operation: str  # "" for a checkpoint
@@ -555,7 +555,7 @@ class Leased(JournalEntry, frozen=True, tag="leased"):
 
 
 class LeaseEnded(JournalEntry, frozen=True, tag="lease ended"):
-    """The function has left the block of the lease with this token."""
+    """The function has left the critical section of the lease with this token."""
 
     token: int
     is_lost: bool
@@ -563,7 +563,7 @@ class LeaseEnded(JournalEntry, frozen=True, tag="lease ended"):
 
 
 class LockMissed(JournalEntry, frozen=True, tag="lock missed"):
-    """``count`` calls have raised ``LockTimeout`` before a block. The first fields are as in ``Leased``."""
+    """``count`` calls have raised ``LockTimeout`` before an acquisition. The first fields are as in ``Leased``."""
 
     lock: str
     step: str

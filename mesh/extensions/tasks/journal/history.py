@@ -93,7 +93,7 @@ class History:
             # Only the last entry can be held back, since a retry has no effect before the end that it follows.
             self._show_end()
             if isinstance(entry, Ended):
-                # Callers act on a result, and an end that no majority holds may still be replaced.
+                # Callers act on a result, and an outcome that no majority has stored may still be replaced.
                 self._end = entry
             else:
                 apply_entry(self.status, entry)

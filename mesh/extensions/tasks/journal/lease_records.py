@@ -8,15 +8,15 @@ from typing import Literal, TypeAlias
 from mesh.extensions.tasks.journal.entries import Leased, LeaseEnded, LockMissed, WriteResult
 from mesh.extensions.tasks.journal.operation_names import TIMER
 
-LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: that block has no results, and begins anew
-FAILED_BLOCK = f"{TIMER}failed block/"  # with a token, in ``clears``: the task has failed in that block
+LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: its critical section has no results, and restarts
+FAILED_BLOCK = f"{TIMER}failed block/"  # with a token, in ``clears``: the task failed while holding that lock
 
 LockCall: TypeAlias = tuple[str, str, int]  # a lock, a step and a number, as in ``Leased``
 
 
 @dataclass(slots=True)
 class LeaseRecord:
-    """One hold of a lock. The first fields are as in ``Leased``."""
+    """One acquisition of a lock. The first fields are as in ``Leased``."""
 
     lock: str
     step: str
@@ -25,9 +25,9 @@ class LeaseRecord:
     token: int
     operations: dict[str, bool] = field(default_factory=dict)  # since the checkpoint, each with its ``is_direct``
     state: Literal["held", "released", "lost"] = "held"
-    has_checkpoint: bool = False  # the last checkpoint is inside its block
+    has_checkpoint: bool = False  # the last checkpoint is inside its critical section
     has_silent_owner: bool = False  # a former owner of the task may still believe that it holds the lock
-    is_retried: bool = False  # the task has failed in its block, and has done no new work there since the retry
+    is_retried: bool = False  # the task failed under this lock, and has done no new work under it since the retry
     writes: tuple[WriteResult, ...] = ()
 
 
@@ -42,12 +42,12 @@ class LeaseRecords:
 
     @property
     def is_held(self) -> bool:
-        """Whether the task is inside the block of a lock. It then needs an owner that renews the lease."""
+        """Whether the task holds a distributed lock. It then needs an owner that renews the lease."""
         return any(record.state == "held" for record in self.by_call.values())
 
     @property
     def retried(self) -> list[LeaseRecord]:
-        """The blocks that a retry has yet to continue."""
+        """The critical sections that a retry has yet to continue."""
         return [record for record in self.by_token.values() if record.is_retried]
 
     def add(self, entry: Leased) -> None:
@@ -87,7 +87,7 @@ class LeaseRecords:
             record.writes = ()
 
     def on_unrecorded_owner(self) -> None:
-        """In format 3, an owner continues open blocks under unrecorded leases, which would look like rivals."""
+        """In format 3, an owner resumes critical sections under unrecorded leases, which look like other holders."""
         for record in list(self.by_token.values()):
             if record.state == "held" or record.is_retried:
                 self.forget(record.token)
@@ -97,7 +97,7 @@ class LeaseRecords:
             record.has_silent_owner |= record.state == "held"
 
     def on_checkpoint(self) -> None:
-        """A replay begins here, so a block that is open is the first of its lock."""
+        """A replay begins here, so an open critical section is the first of its lock."""
         held = [record for record in self.by_call.values() if record.state == "held"]
         self.by_token.clear()
         self.by_call.clear()
@@ -109,7 +109,7 @@ class LeaseRecords:
             self._insert(record)
 
     def forget(self, token: int) -> list[str]:
-        """Forget a hold, and return the operations of its block."""
+        """Forget a lease, and return the operations that ran under it."""
         operations = []
         for (lock, operation), used in list(self.tokens.items()):
             if used == token:

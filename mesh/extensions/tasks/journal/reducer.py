@@ -382,7 +382,7 @@ def _note_hold(status: Status, entry: Released) -> None:
 
 
 def _on_accepted(status: Status, command: Accepted) -> None:
-    # It covers only what the person was shown: lost children, the results of blocks, or the calls of other code.
+    # It covers only what the person was shown: lost children, results under a lock, or the calls of other code.
     has_lost_children = not status.is_over and status.child_records.accept_losses()
     tokens = [] if has_lost_children else rewind.undecided_blocks(status)
     for token in tokens:
@@ -643,7 +643,7 @@ def _on_checkpoint(status: Status, entry: Checkpoint) -> None:
     status.inbox.saved_counts.update(entry.signals)
     status.call_records.expect_nothing()
     status.owner.reset_losses()
-    # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
+    # A replay continues from the checkpoint, so it would wait forever for the calls before it.
     status.operations.calls = {}
     status.timers.passed.clear()
     status.operations.frontier = ""

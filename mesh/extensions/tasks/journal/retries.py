@@ -1,4 +1,4 @@
-"""Removes outcomes from the status of a task, so that their operations run again. ``reducer`` decides when."""
+"""Implements task retries: clears recorded outcomes, so that their operations run again. ``reducer`` decides when."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def reopen(status: Status, text: str) -> None:
         _forget_cleanup(status, status.end.clears)
     else:
         status.call_records.on_retry(status.end.cleaned_up)
-    # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
+    # Clear the failed waits first, since a child's outcome is kept while a recorded wait refers to it.
     forget_failures(status, status.end.clears, with_children=True)
     status.child_records.reopen(status.child_records)
     put_signals_back(status, [operation for operation in status.inbox.taken if operation not in status.outcomes])
@@ -66,7 +66,7 @@ def rewind_to(status: Status, step: str) -> None:
         for calls in status.operations.calls.values():
             calls.pop(operation, None)
     for token in sorted(tokens):
-        # A block that runs again from its first step takes a new lease. Any other needs the one that it had.
+        # A critical section that restarts from its first step takes a new lease. One that resumes needs its old lease.
         if rewind.first_step(status, [token]) is None:
             status.leases.forget(token)
         else:
@@ -74,7 +74,7 @@ def rewind_to(status: Status, step: str) -> None:
 
 
 def put_signals_back(status: Status, operations: list[str]) -> None:
-    """Let the next calls of ``ctx.receive`` have the signals that these have taken in vain."""
+    """Requeue the signals that ``operations`` have consumed, so that ``ctx.receive`` delivers them again."""
     status.inbox.put_back(operations)
     for operation in operations:
         status.outcomes.pop(operation, None)
@@ -114,7 +114,7 @@ def forget_failures(status: Status, operations: tuple[str, ...], *, with_childre
 
 
 def _forget_cleanup(status: Status, operations: tuple[str, ...]) -> None:
-    """Let the ``finally`` blocks of a resumed task run again at its real end. No ``once`` or child is repeated."""
+    """Let the ``finally`` blocks of a resumed task run again when it finishes. No ``once`` or child is repeated."""
     for operation in operations:
         if operation not in status.onces.begun and operation not in status.child_records:
             forget_wait(status, operation)

@@ -1,6 +1,6 @@
 """Decides what ``retry(from_step=…)`` runs again. It repeats no ``once`` and no child.
 
-If a task has failed in the block of a lock that another caller has had since, a finished step may have read what has
+If a task has failed while holding a lock that another caller has had since, a finished step may have read what has
 changed, or may have been the write. Only a person knows which, so the task offers choices.
 """
 
@@ -70,7 +70,7 @@ def _samples_before(status: Status, effects: set[str]) -> set[str]:
 
 
 def undecided_blocks(status: Status) -> list[int]:
-    """Return the tokens of the blocks in which the task has failed, or for which it is held."""
+    """Return the fencing tokens of the critical sections in which the task has failed, or for which it is held."""
     if status.end is not None:
         clears = () if status.is_final else status.end.clears
         return [int(name.removeprefix(FAILED_BLOCK)) for name in clears if name.startswith(FAILED_BLOCK)]
@@ -91,7 +91,7 @@ def has_results(status: Status, tokens: Collection[int]) -> bool:
 
 
 def first_step(status: Status, tokens: Collection[int]) -> str | None:
-    """Return the earliest finished step of these blocks from which the task can run again."""
+    """Return the earliest finished step of these critical sections from which the task can run again."""
     positions = {name: status.outcomes[name].position for name in _finished(status, tokens)}
     for name in sorted(positions, key=positions.__getitem__):
         is_candidate = status.is_repeatable(name) and positions[name] >= status.checkpoint.position
@@ -101,7 +101,7 @@ def first_step(status: Status, tokens: Collection[int]) -> str | None:
 
 
 def choices(status: Status, tokens: Collection[int]) -> str:
-    """Name the commands that continue these blocks."""
+    """Name the commands that continue these critical sections."""
     text = f"`gossamer task resolve {status.id} --accept` continues with the block's recorded results under a new lease"
     step = first_step(status, tokens)
     if step is None:

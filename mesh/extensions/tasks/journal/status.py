@@ -58,7 +58,7 @@ from mesh.extensions.tasks.journal.status_parts import (
 from mesh.extensions.tasks.journal.timeline import CAUSES, RecentEntries, TimelineEntry, timeline
 from mesh.extensions.tasks.journal.undo_records import UndoRecords
 
-KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
+KEEP_MS = 7 * 86_400_000  # how long a task is retained after it finishes, unless it has ``keep=``
 FAILED_KEEP_MS = KEEP_MS  # a failed task can be retried while it stays
 HEAD_CHARS_MAX = 1000  # length of a progress text or a question in lists
 

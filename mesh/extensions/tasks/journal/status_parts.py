@@ -36,7 +36,7 @@ class SubmissionState:
     """What later entries have added to ``Submitted``."""
 
     defaults: Raw | None = None  # see ``Defaulted``
-    keep_ms: int = 0  # how long the task stays after its end; 0 for the default
+    keep_ms: int = 0  # how long the task is retained after it finishes; 0 for the default
     is_key_settled: bool = True  # see ``KeySettled``
     key_obstacle: str = ""  # see ``KeyAwaited``
     is_migrated: bool = False  # see ``Migrated``

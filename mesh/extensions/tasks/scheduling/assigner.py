@@ -466,7 +466,7 @@ class Assigner:
             return True
         if not self._members.missing(config):
             return False
-        # A minority cannot commit an end. Nor may it let a task expire, since all of its clocks may be wrong.
+        # A minority cannot commit an outcome. Nor may it let a task expire, since all of its clocks may be wrong.
         if head.state in ENDED or self._seems_expired(head):
             return True
         return self._members.minority_wait_s(config) > 0

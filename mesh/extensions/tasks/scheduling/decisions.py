@@ -130,7 +130,7 @@ def _decide_canceled(head: Head, known: Situation, owner: Owner, *, is_poison: b
     if head.cleanup_state is not None:
         return Wait(deadline_ms) if known.is_committed else Finish(None)
     if head.is_resumable:
-        # The retry of its parent goes by what the clean-up has done, so its end comes after that.
+        # The retry of its parent depends on what the clean-up has done, so the task ends only after that.
         return Wait()
     return Finish(replace(canceled(by, known.now_ms), is_cleaning_up=True))
 

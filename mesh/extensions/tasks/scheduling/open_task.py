@@ -87,13 +87,13 @@ class OpenTask:
 
     @property
     def is_with_owner(self) -> bool:
-        """Whether its last owner has yet to run it, or to commit its end."""
+        """Whether its last owner has yet to run it, or to commit its outcome."""
         head = self.head
         is_settled = head.state in ENDED and self.is_committed
         return bool(head.owner) and not head.left and not is_settled
 
     def expected_node(self) -> NodeId | None:
-        """Return the node that should be running it, or committing its end."""
+        """Return the node that should be running it, or committing its outcome."""
         if self.assignee is not None:
             return self.assignee
         if not self.is_with_owner or self.is_parked:
