@@ -41,6 +41,7 @@ def put(thing: object, **values: Any) -> None:
 # Nodes and their parts
 answers = attrgetter("_runtime.delivery.answers")
 causes = attrgetter("_runtime.delivery.causes")
+context = attrgetter("_context")
 delivery = attrgetter("_runtime.delivery")
 dialer = attrgetter("_runtime.dialer")
 direct = attrgetter("_runtime.delivery.direct")

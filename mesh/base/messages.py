@@ -766,6 +766,21 @@ class UnknownKind(LinkMessage, frozen=True, tag=60):
     kind: NUMBER
 
 
+# The tunnel carries data in relayed fragments to members without a link. Besides signed frames, only these messages are
+# accepted from it.
+TUNNELLED = (
+    Want,
+    SnapshotOffer,
+    BlockRequest,
+    BlockData,
+    SnapshotDone,
+    SnapshotPart,
+    SnapshotPull,
+    BlocksWant,
+    Evidence,
+)
+
+
 def kinds(root: type[LinkMessage] = LinkMessage) -> Iterator[type[LinkMessage]]:
     """Yield every class of messages that has a tag."""
     for kind in root.__subclasses__():

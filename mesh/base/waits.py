@@ -7,12 +7,15 @@ are marked as periodic work, which the simulator may skip.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
+from math import inf
 from typing import TypeVar
 
 from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep
+from mesh.transport.upkeep import Upkeep, never
 
 T = TypeVar("T")
+
+RECHECK_S = 0.01  # the shortest time between two wake-ups of one waiter, however busy its node is
 
 
 async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
@@ -43,6 +46,40 @@ async def wait_until(
         else:
             await asyncio.sleep(wake)
     return True
+
+
+class Progress:
+    """Wakes the calls that wait for a node's own state: its members, links, logs, handlers and joining.
+
+    Their conditions span several parts of the node, so these share one event. ``notify`` only sets a flag, and may come
+    before or after the change, within the same turn of the loop. Each ``due_in`` returns the seconds until time alone
+    may change a condition.
+    """
+
+    def __init__(self) -> None:
+        self.due_in: Callable[[], float] = never  # for all waiters; the search for the mesh sets it
+        self._changed = asyncio.Event()
+        self.notify = self._changed.set
+
+    async def wait_until(
+        self, condition: Callable[[], object], timeout_s: float | None = None, due_in: Callable[[], float] = never
+    ) -> bool:
+        if condition():
+            return True
+        clock = asyncio.get_running_loop().time
+        deadline = inf if timeout_s is None else clock() + timeout_s
+        woken_at = clock() - RECHECK_S
+        while True:
+            # This comes before the check, or a time that passes between the two would be missed.
+            due_at = min(deadline, clock() + min(self.due_in(), due_in()))
+            if condition():
+                return True
+            if clock() >= deadline:
+                return False
+            self._changed.clear()
+            await wait_for_event(self._changed, None if due_at == inf else due_at - clock())
+            await asyncio.sleep(min(woken_at + RECHECK_S, deadline) - clock())
+            woken_at = clock()
 
 
 async def retry(

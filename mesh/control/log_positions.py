@@ -17,7 +17,6 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from mesh.base.errors import MeshError
-from mesh.base.waits import wait_until
 from mesh.control.meetings import PUBLIC, Meetings, is_inside
 from mesh.core.control_request import NotSo
 from mesh.core.extension import Context
@@ -234,8 +233,7 @@ class LogPositions:
         offline = sorted(map(bytes, self._members().difference(online)))
         body: _PositionsRequest = (None if keys is None else [*map(bytes, keys)], offline, notice)
         await asyncio.gather(*(ask(each) for each in online if each != context.id))
-        until = context.clock() + ASK_S
-        await wait_until(lambda: not is_behind() or context.clock() >= until, LOOK_S)  # logs have no event
+        await context.progress.wait_until(lambda: not is_behind(), ASK_S)
         heard.positions[context.id] = self._admission.positions(keys, context.id)
         heard.met[context.id] = self._meetings.among([*(keys or ()), *self._members()], context.id)
         return heard

@@ -26,7 +26,6 @@ from crdt.tables.query import Query, Range, total, zero_of
 from crdt.tables.reading import ABSENT
 from crdt.tables.rows import Rows
 from mesh.base.errors import SpaceNotReady
-from mesh.base.waits import wait_until
 from mesh.control.state_requests import Key
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name
 from mesh.core.node import CoreNode
@@ -38,7 +37,6 @@ Plain: TypeAlias = dict[str, Any]
 Count: TypeAlias = Annotated[int, Meta(ge=0)]
 
 CATCH_UP_S = 5.0  # how long a member waits for a write that the client has made at another one; as for `confirm`
-CATCH_UP_POLL_S = 0.02
 EXPIRED_IN_ONE_TURN = 1024  # records deleted before the event loop runs again
 
 
@@ -93,8 +91,7 @@ async def _catch_up(node: CoreNode, space: Space, actor: str, seq: int) -> None:
     writer = Origin.parse(actor).node
     if writer == node.id:
         return
-    # This polls, since a write without a visible effect has no event.
-    if not await wait_until(lambda: space._doc._count(actor) >= seq, CATCH_UP_POLL_S, CATCH_UP_S):
+    if not await node._running("a read").progress.wait_until(lambda: space._doc._count(actor) >= seq, CATCH_UP_S):
         raise SpaceNotReady(space.name, [writer], lambda _: space._name_of(actor))
 
 

@@ -15,6 +15,7 @@ from math import inf
 
 from mesh.base.dispatch import Handler, join
 from mesh.base.messages import Note
+from mesh.base.waits import Progress
 from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.intake import Intake
@@ -43,8 +44,6 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.trust.policy import request_need
 
-POLL_S = 0.01  # between the checks of a stop whether handlers have ended, or durable messages have arrived
-
 
 class Delivery:
     """Owns the messaging components of one node, and passes the events of links and members on to them.
@@ -59,7 +58,7 @@ class Delivery:
         run: int, incarnation_of: Callable[[NodeId], int],
         is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
         deliver: Handler, emit: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
-        on_silent: Callable[[NodeId], None], drop: Drops,
+        on_silent: Callable[[NodeId], None], drop: Drops, progress: Progress,
     ) -> None:  # fmt: skip
         first = env.rng("questions").getrandbits(31)  # so that a reply to an earlier run matches no request
         self.causes = TraceContexts(env.rng("causes"))
@@ -79,7 +78,8 @@ class Delivery:
         self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for requests and streams
         self.held_for_messages = Shares(BYTES_MAX, BYTES_LEAST)
         held_for_mesh = Shares(BYTES_MAX, BYTES_LEAST)
-        self._tasks = HandlerTasks(env, identity.id)
+        self._tasks = HandlerTasks(env, identity.id, progress.notify)
+        self._progress = progress
         self._drain_s = config.drain_s
         self._intake = Intake(identity.id, registry)
         self._advice = "give them time with stop(grace=SECONDS) or --grace"  # for the handlers that a stop abandons
@@ -188,6 +188,7 @@ class Delivery:
     def on_stop_called(self, grace_s: float | None) -> None:
         """If a handler has called ``stop``, neither wait for it nor report it. The first grace period to end counts."""
         self._tasks.on_stop_called()
+        self._progress.notify()
         if grace_s is not None:
             self._grace_ends = min(self._grace_ends, self._env.mono() + grace_s * SECOND)
 
@@ -206,30 +207,32 @@ class Delivery:
 
     async def _wait_while(self, checks: list[Callable[[], bool]], timeout_s: float) -> bool:
         """Return True once no check finds unfinished work, or False after ``timeout_s``."""
-        deadline = self._env.mono() + timeout_s * SECOND
-        while any(is_unfinished() for is_unfinished in checks):
-            if self._env.mono() >= min(deadline, self._grace_ends):
-                return False
-            await self._env.sleep(POLL_S)
-        return True
+
+        def is_done() -> bool:
+            return not any(is_unfinished() for is_unfinished in checks)
+
+        def grace_left_s() -> float:
+            return (self._grace_ends - self._env.mono()) / SECOND
+
+        await self._progress.wait_until(lambda: is_done() or grace_left_s() <= 0, timeout_s, grace_left_s)
+        return is_done()
 
     async def drain_outbox(self, patience_s: float, timeout_s: float) -> None:
         """On a node without a disk, wait until the online members have handled its durable messages.
 
         This gives up when they have handled none for ``patience_s``.
         """
-        if self._has_disk:
-            return
         outbox = self.outbox
-        began = self._env.mono()
-        progress_at = began
-        while any(peer != self._me and outbox.is_taking(peer) for peer in outbox.counts()):
-            if self._env.mono() >= min(began + timeout_s * SECOND, progress_at + patience_s * SECOND):
-                return
+        deadline = self._env.mono() + timeout_s * SECOND
+
+        def is_pending() -> bool:
+            return any(peer != self._me and outbox.is_taking(peer) for peer in outbox.counts())
+
+        while not self._has_disk and is_pending():
             handled = outbox.handled
-            await self._env.sleep(POLL_S)
-            if outbox.handled > handled:
-                progress_at = self._env.mono()
+            limit_s = min(patience_s, (deadline - self._env.mono()) / SECOND)
+            if not await self._progress.wait_until(lambda: outbox.handled > handled or not is_pending(), limit_s):  # noqa: B023
+                return
 
     def left_behind(self) -> list[str]:
         """After ``close``, return what the stop has abandoned, as clauses of its warning."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TypeAlias
 
 import msgspec
@@ -22,7 +21,7 @@ from mesh.transport.identity import NodeId
 
 HEADS = "mesh/heads"
 ASK_S = 3.0  # the timeout of one request, after which other members are asked first
-POLL_S = 0.05
+RETRY_S = 0.05
 
 Heads: TypeAlias = list[tuple[str, ORIGIN, int]]  # of each log: its stream, its origin, and its last sequence number
 
@@ -32,7 +31,6 @@ class DiskReads:
 
     def __init__(self, context: Context, runtime: Runtime) -> None:
         self._context = context
-        self._runtime = runtime
         self._spaces = runtime.spaces
         context.serve(HEADS, self._on_heads)
 
@@ -48,22 +46,28 @@ class DiskReads:
         """
         answers: dict[NodeId, Heads] = {}
         failures = Counter[NodeId]()  # so that members which have all failed are asked in turn
-        while True:
+
+        def candidates() -> list[Peer] | None:
+            """Return the members that are worth asking now, or None once enough has arrived."""
             check_open()
             members = self._members_with_disk(name)
             fetched = {member.machine for member in members if self._has_fetched(member, answers)}
             if len(fetched) >= disks:
-                return
+                return None
             covered = fetched | {member.machine for member in members if member.id in answers}
-            unasked = [member for member in members if member.machine not in covered]
-            if unasked and len(covered) < disks:
-                member = min(unasked, key=lambda peer: (failures[peer.id], not self._context.is_linked(peer.id)))
-                with suppress(MeshError, msgspec.ValidationError):
-                    answer = await self._context.query(member.id, HEADS, name, timeout=ASK_S)
-                    answers[member.id] = msgspec.convert(answer, Heads)
-                    continue
+            return [member for member in members if member.machine not in covered and len(covered) < disks]
+
+        while (unasked := candidates()) is not None:
+            if not unasked:
+                await self._context.progress.wait_until(lambda: candidates() != [])
+                continue
+            member = min(unasked, key=lambda peer: (failures[peer.id], not self._context.is_linked(peer.id)))
+            try:
+                answer = await self._context.query(member.id, HEADS, name, timeout=ASK_S)
+                answers[member.id] = msgspec.convert(answer, Heads)
+            except (MeshError, msgspec.ValidationError):
                 failures[member.id] += 1
-            await asyncio.sleep(POLL_S)
+                await asyncio.sleep(RETRY_S)
 
     def _members_with_disk(self, name: str) -> list[Peer]:
         may_hold = self._spaces.holders.audience.allows

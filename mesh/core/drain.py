@@ -13,8 +13,9 @@ from mesh.protocol.members import LEFT
 from mesh.state.holders.directory import may_be_partial
 from mesh.transport.base import MILLISECOND, SECOND, Lane
 from mesh.transport.link import EstablishedLink
+from mesh.transport.upkeep import next_of
 
-POLL_S = 0.005  # between checks whether all has arrived
+POLL_S = 0.005  # between checks of the lanes, since a link does not report that one has become empty
 # A stop waits this many times as long for the program's data on a link that still works, by default 60 s. Its peer is
 # then reading, though its network or its handlers may be slow: a link on which nothing arrives ends within seconds.
 SLOW_LINK_FACTOR = 30
@@ -71,11 +72,12 @@ class Drain:
         links = list(self._runtime.dialer.links.values())
         for link in links:
             probe(link, number)
-        until = self._env.mono() + min(self._limit_ns, timeout_s * SECOND)
-        while self._env.mono() < until:
-            await self._env.sleep(POLL_S)  # at least once, for the node's messages to itself
-            if not any(link.awaits_answer(number) and table.is_alive(link.peer) for link in links):
-                return
+        limit_s = min(self._limit_ns / SECOND, timeout_s)
+        if limit_s > 0:
+            await self._env.sleep(POLL_S)  # for the node's messages to itself
+        await self._runtime.progress.wait_until(
+            lambda: not any(link.awaits_answer(number) and table.is_alive(link.peer) for link in links), limit_s
+        )
 
     async def after_stall(self) -> None:
         """After a recent stall of the event loop, wait until a neighbour has this node's messages and writes.
@@ -99,23 +101,23 @@ class Drain:
         for replica in written:
             replica.writer.seal()
         slots = [runtime.topics.own_slot, *(replica.writer.own.slot for replica in written)]
-        until = env.mono() + self._limit_ns
-        while self._do_others_stay():
-            await env.sleep(POLL_S)
+        closed_at = min(env.mono() + self._limit_ns, stalled_at + CLOSING_NS)
+
+        def is_done() -> bool:
             has_kept_links = self._unlinked_at < stalled_at - STALL_NS
             is_heard = has_kept_links or all(
                 any(logs.knows(peer, slot) >= logs.head(slot).seq for peer in neighbours) for slot in slots
             )
-            if is_heard and env.mono() >= min(until, stalled_at + CLOSING_NS):
-                return
-            if env.mono() >= until:
-                if not neighbours:
-                    self._has_reported = True
-                    runtime.left_behind.append(
-                        "it has not reached a member since its event loop was blocked: "
-                        "its last messages and writes may be on no other node. Move blocking calls to asyncio.to_thread"
-                    )
-                return
+            return (is_heard and env.mono() >= closed_at) or not self._do_others_stay()
+
+        limit_s = self._limit_ns / SECOND
+        await runtime.progress.wait_until(is_done, limit_s, lambda: next_of([(closed_at - env.mono()) / SECOND]))
+        if not is_done() and not neighbours:
+            self._has_reported = True
+            runtime.left_behind.append(
+                "it has not reached a member since its event loop was blocked: "
+                "its last messages and writes may be on no other node. Move blocking calls to asyncio.to_thread"
+            )
 
     async def lanes(self) -> None:
         """Wait until the peers have received what is queued, and report what may not have arrived."""

@@ -27,7 +27,6 @@ from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.core.search import Search
-from mesh.core.search import wait_while as wait_while
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, is_in_span, outside_spans
@@ -165,9 +164,9 @@ class Context:
 
     Internal: ``accept_clients``, ``began``, ``dangers``, ``disk``, ``extension``, ``has_space``, ``heartbeat_clock``,
     ``hint``, ``identity``, ``is_linked``, ``is_partial``, ``joining``, ``joins``, ``left_behind``, ``listen``,
-    ``members``, ``mesh``, ``namespace``, ``private``, ``query``, ``renew_space``, ``reports``, ``require_current``,
-    ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``, ``title``, ``uptime_ms``, ``wait_for``,
-    ``within``.
+    ``members``, ``mesh``, ``namespace``, ``private``, ``progress``, ``query``, ``renew_space``, ``reports``,
+    ``require_current``, ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``, ``title``, ``uptime_ms``,
+    ``wait_for``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/extensions/namespaces/context.py``
@@ -191,6 +190,7 @@ class Context:
         runtime.on_members.add(self.members.invalidate)
         self.disk = LocalDisk(runtime, self.members)
         self.joining = runtime.joining
+        self.progress = runtime.progress
         self.search = search
         self.joins = search.joins  # the arguments of the node show that other members exist
 
@@ -429,14 +429,11 @@ class Context:
         The wait for a "required member" includes that for a "first member", and lasts ``JOIN_S`` by default.
         Afterwards ``joining.misses_mesh()`` shows whether this node can answer for the mesh.
         """
-        if what == "first member" and timeout is None:
-            await self.search.finished()
-        elif what == "required member" and timeout is None:
+        if what == "required member" and timeout is None:
             deadline = self.clock() + JOIN_S
-            await self.search.finished()
-            await self.wait_for(what, timeout=deadline - self.clock())
-        else:
-            await wait_while(lambda: self.joining.awaits(what, self.title(space)), timeout)
+            await self.wait_for("first member")
+            timeout = deadline - self.clock()
+        await self.progress.wait_until(lambda: not self.joining.awaits(what, self.title(space)), timeout)
 
     async def catch_up(self, space: str = "") -> None:
         """On a node that has just started, wait for the list of members and for their writes to ``space``.

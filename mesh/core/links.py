@@ -63,7 +63,7 @@ class Links:
 
         self.compared = asyncio.Event()  # a peer has listed its logs, and so also how much it has of this node's log
         self._uncompared: set[NodeId] = set()  # the neighbours that have not listed their logs yet
-        self._compare_until = 0  # when ``has_compared`` stops waiting for them
+        self.compare_until = 0  # when ``has_compared`` stops waiting for them
 
         self.copies: tuple[str, ...] = ()  # the addresses of other processes with this node's key
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
@@ -105,6 +105,7 @@ class Links:
 
     def on_lost(self, link: EstablishedLink, cause: str) -> None:
         parts = self._parts
+        parts.progress.notify()
         if link.fault is not None:
             parts.emit(PeerMisbehaved(link.peer, link.fault.rule))
         self.second_processes.review()
@@ -234,7 +235,7 @@ class Links:
         """Note that ``peer`` has listed its logs, or has shown that they equal this node's."""
         self._uncompared.discard(peer)
         if not self.compared.is_set():
-            self._compare_until = self._env.mono() + COMPARE_NS
+            self.compare_until = self._env.mono() + COMPARE_NS
             self.compared.set()
 
     def is_compared(self, peer: NodeId) -> bool:
@@ -244,5 +245,5 @@ class Links:
     def has_compared(self) -> bool:
         """Whether one neighbour has listed its logs, and the others have done so too or ``COMPARE_NS`` has passed."""
         # One list is not enough, since the neighbour that answers first may be new itself.
-        awaits_others = self._env.mono() < self._compare_until and (self._uncompared or self._dialer.is_connecting())
+        awaits_others = self._env.mono() < self.compare_until and (self._uncompared or self._dialer.is_connecting())
         return self.compared.is_set() and not awaits_others

@@ -17,6 +17,7 @@ from mesh.base.dangers import Danger, Removal
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, MembersMissing, UnknownMember, names_of
 from mesh.base.reader import Reader, Readers
+from mesh.base.waits import wait_until
 from mesh.core.handles import listed_spaces
 from mesh.core.runtime import Runtime
 from mesh.protocol.facts import Dropped, Fact
@@ -175,20 +176,16 @@ class Membership:
         ``MembersMissing``, a ``TimeoutError`` that names the members that are alive."""
         self._running("node.wait_for_members()")
         timeout = to_seconds(timeout)
-        try:
-            async with asyncio.timeout(timeout):
-                while True:
-                    self._changed.clear()
-                    members = self.members()
-                    if sum(member.state == "alive" for member in members) >= count:
-                        return members
-                    await self._changed.wait()
-        except TimeoutError:
-            alive = ", ".join(member.name for member in self.members() if member.state == "alive")
+
+        def alive() -> list[str]:
+            return [member.name for member in self.members() if member.state == "alive"]
+
+        if not await wait_until(lambda: len(alive()) >= count, self._changed, timeout):
             raise MembersMissing(
-                f"timed out after {timeout} s waiting for {count} members; alive: {alive}; "
+                f"timed out after {timeout} s waiting for {count} members; alive: {', '.join(alive())}; "
                 f"{self._cause()} (details: node.explain())"
-            ) from None
+            )
+        return self.members()
 
     def _cause(self) -> str:
         """The likeliest reason why others are not found."""

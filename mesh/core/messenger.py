@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, UnknownMember
+from mesh.base.waits import RECHECK_S
 from mesh.core.runtime import Runtime
-from mesh.core.search import POLL_S, wait_while
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import PRIORITIES, Priority
@@ -314,7 +314,7 @@ class Messenger:
             began_ns = runtime.env.mono()
             peer = await self._resolve_once_joined(runtime, to, timeout)
             if timeout is not None:
-                timeout = max(POLL_S, timeout - (runtime.env.mono() - began_ns) / SECOND)
+                timeout = max(RECHECK_S, timeout - (runtime.env.mono() - began_ns) / SECOND)
         context = runtime.delivery.causes.of(cause, key)
         with self._registry.hooks.calling("request", name, peer, context, cause) as about:
             if isinstance(body, AsyncIterable):
@@ -436,7 +436,7 @@ class Messenger:
                 return _may_meet_members(runtime)
             return False
 
-        await wait_while(is_awaited, timeout_s)
+        await runtime.progress.wait_until(lambda: not is_awaited(), timeout_s)
         return self._resolve(runtime, to)
 
     def _named(self, runtime: Runtime, to: str) -> NodeId:

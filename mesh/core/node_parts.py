@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from mesh.base.waits import Progress
 from mesh.core.delivery import Delivery
 from mesh.core.serving import Serving
 from mesh.messaging.content.guard import Guard
@@ -35,6 +36,7 @@ class NodeParts(Protocol):
     neighbours: dict[NodeId, EstablishedLink]  # the links of the overlay
     stack: Stack  # the protocols: membership, overlay, broadcast and repair
     joining: Joining
+    progress: Progress
     spaces: Spaces  # replicated state
     topics: Topics  # published messages
     delivery: Delivery  # messages and requests for one member

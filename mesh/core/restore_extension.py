@@ -125,6 +125,7 @@ class RestoreExtension(Extension):
             if joining.awaits("first member") or joining.state not in ("joined", "alone") or self._awaited():
                 return
             mark.has_former_writes = True
+            self.context.progress.notify()
             context.disk.save_restore()
         with suppress(MeshError, CrdtError):  # a space takes no writes at present
             if self._spaces.inherit_rights():

@@ -21,7 +21,7 @@ from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
 from mesh.base.errors import IS_CLONE
 from mesh.base.messages import (
-    BlockData,
+    TUNNELLED,
     BlockRequest,
     BlocksWant,
     Digest,
@@ -34,14 +34,13 @@ from mesh.base.messages import (
     Relayed,
     Send,
     SnapshotDone,
-    SnapshotOffer,
-    SnapshotPart,
     SnapshotPull,
     Statements,
     UnknownKind,
     Vector,
     Want,
 )
+from mesh.base.waits import Progress
 from mesh.base.wire import KindUnknown, decode, encode
 from mesh.core.admission import Admission
 from mesh.core.config import NodeConfig
@@ -92,19 +91,6 @@ from mesh.trust.trust import Trust
 BLOCKED_NS = SECOND  # a longer stall of the event loop is reported, since a probe of this node may have timed out
 RECOUNT_NS = 50 * MILLISECOND  # a large mesh batches changes of members for this time, since a recount visits all
 BULK_BYTES = 8 << 10  # a requested frame of this size suggests that the node has much to fetch
-# The tunnel carries data in relayed fragments to members without a link. Besides signed frames, only these messages are
-# accepted from it.
-TUNNELLED = (
-    Want,
-    SnapshotOffer,
-    BlockRequest,
-    BlockData,
-    SnapshotDone,
-    SnapshotPart,
-    SnapshotPull,
-    BlocksWant,
-    Evidence,
-)
 PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # the stack's timers that the simulator may skip while idle
 
 log = logging.getLogger("gossamer.node")
@@ -152,6 +138,7 @@ class Runtime:
         "mesh",
         "neighbours",
         "on_members",
+        "progress",
         "restore",
         "serving",
         "spaces",
@@ -188,6 +175,7 @@ class Runtime:
         self.storage = storage
         self.restore = restore  # None unless the data directory has come from a backup
         self.joining = Joining(may_be_alone=may_be_alone)
+        self.progress = Progress()
         self.neighbours: dict[NodeId, EstablishedLink] = {}  # the links of the overlay; the others are on demand
         self.left_behind: list[str] = []  # what the stop could not hand over: see ``hand_over.py``
         self._tunes_interpreter = config.tune_interpreter
@@ -254,6 +242,7 @@ class Runtime:
 
         self.on_members.add(self.links.second_processes.review)
         self.on_members.add(self.topics.members_changed)
+        self.on_members.add(self.progress.notify)
         if not durable:
             self.on_members.add(self._drain.on_members)
 
@@ -330,6 +319,7 @@ class Runtime:
             incarnation_of=self._incarnation_of,
             spaces=self.spaces,
             registry=registry,
+            progress=self.progress,
             is_present=self.stack.is_present,
             called=self.stack.called,
             dial=self._dial,
@@ -368,6 +358,7 @@ class Runtime:
             tunnel=self.tunnel,
             links=self.dialer.links,
             joining=self.joining,
+            progress=self.progress,
             may_return=self.spaces.quorum.counts,
         )
         return Topics(
@@ -469,6 +460,7 @@ class Runtime:
         self.groups.finish()
         self.topics.finish()
         self.delivery.finish()
+        self.progress.notify()
         try:
             await self._drain.after_stall()
             await self.spaces.close()
@@ -501,6 +493,7 @@ class Runtime:
         """Pass one event to the stack, and carry out its effects."""
         if self._is_closed:
             return
+        self.progress.notify()
         if event.__class__ is do.Held and event.source is not None:
             self.delivery.relay.heard(event.slot.origin.node, event.source)
             if self._tunes_interpreter and event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
@@ -583,6 +576,7 @@ class Runtime:
         if events.isEnabledFor(level):
             write(events, level, "%s", fact.line())
         self._on_fact(fact)
+        self.progress.notify()
 
     # -- members ---------------------------------------------------------------------------------------------------
 
@@ -703,6 +697,7 @@ class Runtime:
     def _deliver(self, sender: NodeId, message: LinkMessage) -> None:
         """Pass ``message`` to its handler, whether it came over a link, a relay or the tunnel."""
         self._handlers[message.__class__](sender, message)
+        self.progress.notify()
 
     def _on_ihave(self, peer: NodeId, message: IHave) -> None:
         self.links.to_stack(peer, self.topics.on_ihave(peer, message))
@@ -734,6 +729,7 @@ class Runtime:
         slot = getattr(event, "slot", None)
         if slot is not None and self.spaces.holders.audience.is_limited(slot.stream):
             self.spaces.holders.on_event(slot.stream, event)
+            self.progress.notify()
         else:
             self.feed(event)
 

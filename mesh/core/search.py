@@ -10,13 +10,10 @@ for a first member, and for ``CATCH_UP_S`` after it has met its mesh.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 
-from mesh.base.callbacks import Callbacks
 from mesh.base.messages import Note
-from mesh.base.waits import wait_for_event, wait_until
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
 from mesh.protocol.effects import Slot
@@ -26,9 +23,9 @@ from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.errors import WrongSecret
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import next_of
 from mesh.trust.policy import request_need
 
-POLL_S = 0.01  # polling interval of a call that waits for the joining state
 TICK_S = 0.25  # the longest interval at which a new node checks whether to extend its search
 TICK_NS = int(TICK_S * SECOND)
 ASK_S = 0.1  # between requests to the neighbours
@@ -45,14 +42,6 @@ OTHER_SECRET = (
 )
 
 log = logging.getLogger("gossamer.node")
-
-
-async def wait_while(is_early: Callable[[], object], timeout_s: float | None = None) -> None:
-    """Wait while a condition that involves ``Joining`` holds, for at most ``timeout_s``.
-
-    It polls, since the answers depend on the time, on dials, on members and on logs, and no one event changes them.
-    """
-    await wait_until(lambda: not is_early(), POLL_S, timeout_s)
 
 
 class Search:
@@ -80,7 +69,6 @@ class Search:
         self._is_established = False  # a neighbour has answered ``ESTABLISHED``
         self._waiting: dict[NodeId, float] = {}  # when each neighbour last sent ``WAITS``
         self._timer: Timer | None = None  # runs while the node asks its neighbours
-        self._on_met = Callbacks[Callable[[], object]]()
         if joins:
             search_s = JOIN_S
         elif discovers:
@@ -92,6 +80,7 @@ class Search:
         self._gives_up_at = self.began_at + search_s  # when calls stop waiting for a first member
         self._has_given_up = False  # a connection that begins after that is not waited for
         self._joining.begin(self)
+        runtime.progress.due_in = self._due_in
         runtime.delivery.listeners[NOTE] = self._on_note
         self._unsubscribe = runtime.on_members.add(self._on_members)
         self._on_members()
@@ -105,18 +94,7 @@ class Search:
         for timer in filter(None, (self._timer, self._ticker)):
             timer.cancel()
         self._ticker = None
-
-    async def finished(self) -> None:
-        """Return when the node has met its mesh, or has given up."""
-        while (left_s := self.search_left_s()) > 0:
-            met = asyncio.Event()
-            unsubscribe = self._on_met.add(met.set)
-            try:
-                has_met = await wait_for_event(met, left_s)
-                if not has_met and self.search_left_s() < ASK_S:  # else the search was extended
-                    return
-            finally:
-                unsubscribe()
+        self._runtime.progress.notify()
 
     # -- the time limit ----------------------------------------------------------------------------------------------
 
@@ -142,6 +120,12 @@ class Search:
         """Never shortens the search, and never makes it longer than ``JOIN_S``."""
         self._gives_up_at = max(self._gives_up_at, min(at, self.began_at + JOIN_S))
 
+    def _due_in(self) -> float:
+        """Return the seconds until the joining state may change without an event."""
+        now = self.clock()
+        compare_left_s = (self._runtime.links.compare_until - self._runtime.env.mono()) / SECOND
+        return next_of([compare_left_s, *(at - now for at in self._joining.deadlines(self))])
+
     def has_met_within(self, seconds: float) -> bool:
         return self.met_at is not None and self.clock() < self.met_at + seconds
 
@@ -163,6 +147,7 @@ class Search:
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
         if self.met_at is None:
             self._has_found_blocked |= self._runtime.dialer.has_blocked_node()
+            self._runtime.progress.notify()  # neither discovery nor the dial of a given address reports its failure
         if not is_new:
             self._warn_of_other_secret()
 
@@ -272,7 +257,7 @@ class Search:
         else:
             self.met_at = now
             self._waiting.clear()
-            self._on_met()
+            runtime.progress.notify()
 
     def _takes_part(self, member: Member) -> bool:
         """Whether ``member`` may send ``NOTE``. If not, it cannot answer, and counts as established."""

@@ -178,6 +178,14 @@ class Joining:
         # This outlasts ``syncing``: after a power cut, the members that were met may not know the others either.
         return max(0.0, node.began_at + JOIN_S - node.clock())
 
+    def deadlines(self, node: Surroundings) -> list[float]:
+        """Return the times at which an answer of ``awaits`` may change without an event."""
+        times = [node.began_at + DISCOVERY_S, node.began_at + JOIN_S]
+        if node.met_at is None:
+            return times + [node.clock() + left_s for left_s in (node.search_left_s(), node.round_left_s()) if left_s]
+        waits_s = (SETTLE_S, SETTLE_S + SETTLE_RTTS * node.rtt_s(), TOGETHER_S, CATCH_UP_S)
+        return times + [node.met_at + wait_s for wait_s in waits_s]
+
     def _awaits_directory(self, node: Surroundings) -> bool:
         """The first call that finds the directory complete also fixes the writes that the node has to fetch."""
         if self._announced is not None:

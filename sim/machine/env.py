@@ -12,7 +12,8 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
-from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Thread, Usage
+from mesh.base.waits import wait_until
+from mesh.transport.base import MILLISECOND, Discovery, Elsewhere, Thread, Usage
 from mesh.transport.identity import Suite
 from mesh.transport.spool import Spool, Spools
 from mesh.transport.tasks import cancel_and_wait, unobserved_context
@@ -205,9 +206,7 @@ class SimEnv:
 
     async def close(self) -> None:
         """Wait for at most a second until the connections of the process have closed."""
-        deadline = self._loop.now + SECOND
-        while self.process.conduits and self._loop.now < deadline:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(CLOSE_POLL_S)
+        await wait_until(lambda: not self.process.conduits, CLOSE_POLL_S, 1.0)
 
 
 class OwnEnv(SimEnv):

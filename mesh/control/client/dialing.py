@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from mesh.base.waits import wait_for_event, wait_until
 from mesh.control.client.invited_mesh import InvitedMesh
 from mesh.transport.base import SECOND, Conduit, DialFailed, Env, Link
 from mesh.transport.identity import KEY_BYTES, Identity, Mesh
@@ -62,15 +63,11 @@ async def dial_any(
         for address in addresses:
             failures.setdefault(address, Failure(FAULTS["timeout"]))
             attempts.append(_Attempt(env, identity, mesh, gate, address, on_done))
-            timer = asyncio.get_running_loop().call_later(NEXT_S, changed.set)
-            await changed.wait()
-            timer.cancel()
+            await wait_for_event(changed, NEXT_S)
             changed.clear()
             if is_linked:
                 return
-        while not all(each.is_over for each in attempts):
-            await changed.wait()
-            changed.clear()
+        await wait_until(lambda: all(attempt.is_over for attempt in attempts), changed)
     finally:
         for each in attempts:
             each.cancel()

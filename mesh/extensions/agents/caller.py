@@ -24,7 +24,7 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from mesh.core.extension import CATCH_UP_S, JOIN_S, Context, wait_while
+from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from mesh.extensions.agents.breakers import Breakers
 from mesh.extensions.agents.conversation import Conversation
 from mesh.extensions.agents.directory import Directory, Offer
@@ -251,7 +251,7 @@ class Caller:
         def is_offered() -> bool:
             return bool(self._directory.offers(selector.namespace, selector.capability, selector.agent))
 
-        await wait_while(lambda: not is_offered() and self._is_new, timeout)
+        await self._context.progress.wait_until(lambda: is_offered() or not self._is_new, timeout)
 
     @property
     def _is_new(self) -> bool:

@@ -178,6 +178,7 @@ class Directory:
         ] = {}  # by namespace and name, as of ``_offers``
         self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
         self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
+        self.watchers.add(context.progress.notify)
         self._sections: dict[tuple[Context, str], Section] = {}
         self.is_closed = False
         self._on_rights()

@@ -13,7 +13,6 @@ from mesh.messaging.content.received import Request, at_work
 from mesh.transport.identity import NodeId
 
 NOTICE_S = 1.0  # guess: for a caller to confirm that it knows of the stop. Its next call may be lost otherwise
-LOOK_S = 0.01
 
 
 class OpenCalls:
@@ -54,5 +53,8 @@ class OpenCalls:
                 await self._context.request(caller, STOPPING, timeout=NOTICE_S)
 
     async def _on_stopping(self, request: Request[None]) -> None:
-        while (peer := self._context.peers.get(request.sender)) and peer.status != "stopping":  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)  # until the request's timeout, at most
+        def is_known() -> bool:
+            peer = self._context.peers.get(request.sender)
+            return peer is None or peer.status == "stopping"
+
+        await self._context.progress.wait_until(is_known)  # until the request's timeout, at most

@@ -17,6 +17,7 @@ from mesh.base.callbacks import log
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import MeshError
+from mesh.base.waits import retry
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.extensions.blobs.batcher import PATIENCE_S
@@ -305,11 +306,11 @@ def for_namespace(blobs: Blobs, namespace: str) -> Blobs:
 
 async def _open_output(path: str | os.PathLike[str]) -> OutputFile:
     """Open the output file. This polls for the reader of a FIFO, since a waiting thread could not be cancelled."""
-    while True:
-        try:
-            return OutputFile(path, wait=False)
-        except BlockingIOError:
-            await asyncio.sleep(READER_POLL_S)
+
+    async def attempt() -> OutputFile:
+        return OutputFile(path, wait=False)
+
+    return await retry(attempt, BlockingIOError, READER_POLL_S)
 
 
 def name_of(ref: BlobRef | str) -> str:

@@ -14,13 +14,12 @@ from typing import Any, Literal
 import msgspec
 
 from mesh.base.errors import MeshError
-from mesh.base.waits import wait_until
-from mesh.core.extension import Context, Peer, wait_while
+from mesh.core.extension import Context, Peer
 from mesh.extensions.brokers.errors import RouteStopped
 from mesh.transport.identity import NodeId
 
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
-LOOK_S = 0.05  # polling interval for the table during these waits
+LOOK_S = 0.05  # polling interval for the table while another node hands a route over
 CHECK_S = 1.0  # between two repairs of the table
 COUNTS_S = 10.0  # between two writes of the counts of a busy route, since each write goes to all members
 FAILED_MAX = 64  # rows of failed routes for one node; beyond that the oldest is dropped
@@ -168,10 +167,9 @@ class RouteTable:
         as another one is: that one forwards what arrives meanwhile, so this one must not keep it."""
         context = self._context
         began_ms = context.now_ms()
-        await wait_while(lambda: self._is_early() and not self._ranks(route))
+        await context.progress.wait_until(lambda: not self._is_early() or self._ranks(route))
         self.update(route, rank=max([began_ms, *(rank + 1 for rank, _ in self._ranks(route))]))
-        until = context.clock() + SPREAD_S
-        await wait_until(lambda: len(context.peers) < 2 or context.clock() >= until or not self.is_first(route), LOOK_S)
+        await context.progress.wait_until(lambda: len(context.peers) < 2 or not self.is_first(route), SPREAD_S)
 
     def is_first(self, route: str) -> bool:
         """Whether this node is the one to run the route."""

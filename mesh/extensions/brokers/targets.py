@@ -9,7 +9,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
-from mesh.core.extension import Context, wait_while
+from mesh.core.extension import Context
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.agents.records import Capability
 from mesh.extensions.agents.spaces import SPACE
@@ -130,7 +130,8 @@ class TaskTarget(_Function):
         (record,) = records
         end = self._end
         # With a retry instead, a later record could stop the route while this one pauses.
-        await wait_while(lambda: self._context.joining.awaits("announcements", SPACE) and self._shape() is None)
+        joining = self._context.joining
+        await self._context.progress.wait_until(lambda: not joining.awaits("announcements", SPACE) or self._shape())
         has_agent = self._shape() is not None
         shape = self._last_shape()
         try:

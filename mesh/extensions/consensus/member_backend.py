@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from mesh.base.dangers import Danger, broken_lock
 from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context, wait_while
+from mesh.core.extension import Context
 from mesh.extensions.consensus.agreement import moving
 from mesh.extensions.consensus.base.backend import (
     PAGE_ENTRIES_MAX,
@@ -133,7 +133,7 @@ class MemberBackend(Backend):
             return not is_known and self._context.joining.awaits("writes", CHOICES)
 
         if not self._has_caught_up:
-            await wait_while(is_early, timeout)
+            await self._context.progress.wait_until(lambda: not is_early(), timeout)
             self._has_caught_up = True  # etcd works without the mesh, so renewals must not wait again
 
     async def _run(self, call: Callable[[Backend, float], Awaitable[T]], timeout: float, *, writes: bool = True) -> T:

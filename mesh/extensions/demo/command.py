@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from mesh.base.escaping import escape
+from mesh.base.waits import wait_for_event
 from mesh.cli.input.group import Command
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.process.stopping import handle_signals
@@ -257,10 +258,8 @@ async def _kill_while_writing(node: NodeProcess) -> int:
 
     writing = asyncio.create_task(write())
     try:
-        async with asyncio.timeout(WAIT_S):
-            await enough.wait()
-    except TimeoutError:
-        raise StepFailed(f"{node.name} acknowledged {acknowledged} increments in {WAIT_S:.0f} s") from None
+        if not await wait_for_event(enough, WAIT_S):
+            raise StepFailed(f"{node.name} acknowledged {acknowledged} increments in {WAIT_S:.0f} s")
     finally:
         code = await node.kill()
         await writing

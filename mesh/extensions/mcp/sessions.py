@@ -23,7 +23,8 @@ from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
 from mesh.base.errors import Closed, MeshError, NoHandler
 from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context, Extension, wait_while
+from mesh.base.waits import wait_until
+from mesh.core.extension import Context, Extension
 from mesh.extensions.http.request_checks import CALLER, App, Receive, Scope, Send
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
@@ -52,9 +53,11 @@ class OpenCalls(Extension):
 
     def __init__(self) -> None:
         self._calls: dict[str, list[anyio.CancelScope]] = {}  # bounded by the open requests of the gateways
+        self._added = asyncio.Event()
 
     def open(self, context: Context) -> None:
         super().open(context)
+        self._added = asyncio.Event()  # the node may have restarted on another loop
         context.serve(REQUEST, self._on_request)
 
     @contextmanager
@@ -69,6 +72,7 @@ class OpenCalls(Extension):
             return
         with anyio.CancelScope() as call:
             self._calls.setdefault(key, []).append(call)
+            self._added.set()
             try:
                 yield call
             finally:
@@ -119,7 +123,7 @@ class OpenCalls(Extension):
 
     async def _cancel_here(self, key: str) -> bool:
         """Return whether this node has the call."""
-        await wait_while(lambda: key not in self._calls, ARRIVAL_S)
+        await wait_until(lambda: key in self._calls, self._added, ARRIVAL_S)
         for call in self._calls.get(key, ()):
             call.cancel()
         return key in self._calls

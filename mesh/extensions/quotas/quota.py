@@ -23,8 +23,8 @@ from crdt.types.counter import AMOUNT_MAX, whole
 from mesh.base import placement
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed, MeshError
-from mesh.base.waits import wait_until
-from mesh.core.extension import Context, wait_while
+from mesh.base.waits import RECHECK_S
+from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.errors import QuotaExceeded
@@ -32,7 +32,7 @@ from mesh.extensions.agents.waiting import without_slot
 from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
 from mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
 from mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
-from mesh.extensions.quotas.reclaim import POLL_S, Reclaimer, covers
+from mesh.extensions.quotas.reclaim import Reclaimer, covers
 from mesh.extensions.quotas.reservations import Reservations
 from mesh.extensions.quotas.usage import Usage
 from mesh.extensions.quotas.waiters import Waiters
@@ -236,8 +236,8 @@ class Quota:
 
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)
-        if self._lacks_former_writes():
-            await wait_while(self._lacks_former_writes, min(RESTORED_S, self._context.joining.known_members_left_s()))
+        limit_s = min(RESTORED_S, self._context.joining.known_members_left_s())
+        await self._context.progress.wait_until(lambda: not self._lacks_former_writes(), limit_s)
         self.settle()
 
     def _name_of(self, node: NodeId) -> str:
@@ -404,7 +404,7 @@ class HandOver:
         awaited = self._incoming + sum(quota.reclaimer.is_running for quota in quotas)
         if self._context.clock() < self._holds_end:
             awaited += sum(quota.ledger.counter.rights > 0 for quota in quotas)
-        return Round(awaited, POLL_S)
+        return Round(awaited, RECHECK_S)
 
     def left_behind(self) -> list[str]:
         context = self._context
@@ -460,7 +460,7 @@ class HandOver:
                 clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=SUCCESSOR_S)
                 if not clock:
                     raise TimeoutError
-                await wait_until(lambda: covers(self._space, clock), POLL_S)
+                await self._context.progress.wait_until(lambda: covers(self._space, clock))
                 self._settled()
                 await self._context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it
 

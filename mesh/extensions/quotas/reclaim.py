@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from mesh.base.errors import MeshError
-from mesh.base.waits import wait_until
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.quotas.events import QuotaReclaimed
@@ -26,7 +25,6 @@ RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock
 RETRY_S = 1.0  # after an attempt that failed; every attempt writes twice
 STAGGER_S = 1.0  # all members learn of a retirement at once, and one attempt is enough
-POLL_S = 0.01  # a space has no event for its clock
 
 
 def covers(space: Space, clock: Mapping[str, int]) -> bool:
@@ -118,10 +116,10 @@ class Reclaimer:
         self._ledger.claim(True)
         await self._space.confirm("quorum", timeout=RECLAIM_S)
         await self._read_majority()
-        await wait_until(lambda: not (rivals := self._competing_claims()) or min(rivals) < actor, POLL_S)
+        await self._context.progress.wait_until(lambda: not (rivals := self._competing_claims()) or min(rivals) < actor)
         if self._competing_claims():
             self._ledger.claim(False)
-            await wait_until(lambda: not self._competing_claims(), POLL_S)
+            await self._context.progress.wait_until(lambda: not self._competing_claims())
         elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
             self._ledger.abandon(self._retired(), revoke=True)
             self._ledger.expire(overdue(self._context, self._ledger))
@@ -142,7 +140,7 @@ class Reclaimer:
         clocks = {member: clock for member, clock in zip(asked, answers, strict=True) if clock is not None}
         if not self._context.members.is_majority({self._context.id, *clocks}):
             raise TimeoutError
-        await wait_until(lambda: all(covers(self._space, clock) for clock in clocks.values()), POLL_S)
+        await self._context.progress.wait_until(lambda: all(covers(self._space, clock) for clock in clocks.values()))
 
     async def _clock_of(self, member: NodeId, actors: list[str]) -> dict[str, int] | None:
         with suppress(MeshError):

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.core.extension import Context, wait_while
+from mesh.base.waits import RECHECK_S, wait_until
+from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.directory import Directory
 from mesh.extensions.agents.runner import Runner
@@ -145,7 +146,7 @@ class Engine(Reasons):
             return self.assigner.undoing() > 0 and all(peer.status == "stopping" for peer in others)
 
         if are_left_here() and self.runs_tasks(me):
-            await wait_while(are_left_here, grace_s)
+            await wait_until(lambda: not are_left_here(), RECHECK_S, grace_s)  # no event reports the end of an undo
         if are_left_here():
             self._context.left_behind.append(
                 f"{self.assigner.undoing()} tasks are not undone yet: their undos need a keeper and an agent"

@@ -294,6 +294,7 @@ class Handlers:
         try:
             if rank is not None and not self._turns.try_begin(peer, rank):
                 await self._turns.wait(peer, rank)
+                self._tasks.on_progress()
                 if self._is_stopping:
                     self._drop_unbegun(task)
                     raise asyncio.CancelledError  # see ``finish``
@@ -322,6 +323,7 @@ class Handlers:
         peer, _ = task
         _, capacity, size, _ = run
         capacity.release(peer, size)
+        self._tasks.on_progress()
         if self._backlog.queues:
             self._start_waiting()
 

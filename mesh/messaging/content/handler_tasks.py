@@ -73,7 +73,8 @@ class HandlerTasks:
     Each task has its own context variables: a copy of its local caller's, or else of those with which the node started.
     """
 
-    def __init__(self, env: Env, me: NodeId) -> None:
+    def __init__(self, env: Env, me: NodeId, on_progress: Callable[[], None]) -> None:
+        self.on_progress = on_progress  # wakes a stop that waits for handlers to begin or end
         self._env = env
         self._me = me
         self._timeout = timeout_of(env)

@@ -201,6 +201,7 @@ class Inbox:
                     await self._handle(peer, sender, post)
                 finally:
                     self._held.take(peer, -size_of(post))
+                    self._tasks.on_progress()
                 if peer == self._out.me or has_set_variables(variables):
                     break
                 count += 1

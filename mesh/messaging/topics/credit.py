@@ -28,7 +28,6 @@ from contextlib import suppress
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
 from mesh.base.messages import TopicCredit, TopicCreditAsk
-from mesh.base.waits import wait_until
 from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
 from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Publisher
@@ -53,7 +52,6 @@ WARNING_NS = 5 * SECOND  # a longer wait for one member is logged, once
 POLL_MIN_S = 0.001
 POLL_GROWTH = 1.25
 POLL_MAX_S = 0.25
-JOIN_POLL_S = 0.02  # between two checks whether a new node knows its members
 
 log = escaping_logger("gossamer.topics")
 
@@ -131,6 +129,7 @@ class Credit:
         self._table = reach.table
         self._tunnel = reach.tunnel
         self._joining = reach.joining
+        self._progress = reach.progress
         self._subscribers = subscribers
         self._readers = readers
         self._logs = logs
@@ -143,7 +142,7 @@ class Credit:
         ``listed_as`` is the topic by which the directory knows these subscribers. It differs for a private one.
         """
         size = sum(map(len, items)) + ENTRY_BYTES * len(items)
-        await wait_until(lambda: not self._joining.awaits("writes") or self._publisher.is_closed, JOIN_POLL_S)
+        await self._progress.wait_until(lambda: not self._joining.awaits("writes") or self._publisher.is_closed)
         began = self._env.mono()
         pause_s = POLL_MIN_S
         while not self._publisher.is_closed:

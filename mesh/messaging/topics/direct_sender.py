@@ -24,6 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from mesh.base.waits import Progress
 from mesh.messaging.routing.tunnel import Tunnel
 from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Outlet
@@ -49,7 +50,6 @@ BATCH_BYTES = 256 << 10  # in answer to one fetch
 # The most offline subscribers that are remembered, to get an offer when they return. One that was forgotten catches up
 # at the next message for it.
 AWAY_MAX = 4096
-STOP_POLL_S = 0.02
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +61,7 @@ class Reach:
     tunnel: Tunnel
     links: Mapping[NodeId, Outlet]
     joining: Joining
+    progress: Progress
     may_return: Callable[[NodeId], bool]  # of a member that is offline
 
 
@@ -163,6 +164,9 @@ class DirectSender:
                 member.record.status == "full" and self._is_expected(member.record.node) for member in self._table
             )
         return not self._has_unlisted
+
+    def _is_behind(self, follower: _Follower) -> bool:
+        return follower.acknowledged < self._last and self._is_expected(follower.peer)
 
     def _is_expected(self, node: NodeId) -> bool:
         """Whether ``node`` is online, or is expected to return."""
@@ -289,7 +293,7 @@ class DirectSender:
         """Repeat the unacknowledged offers, note the silent followers in the directory, and drop the idle ones."""
         self._timer = None
         for node, follower in [*self._followers.items()]:
-            is_behind = follower.acknowledged < self._last and self._is_expected(node)
+            is_behind = self._is_behind(follower)
             if is_behind:
                 self._offer(follower)
             else:
@@ -317,15 +321,14 @@ class DirectSender:
         """The node stops: wait a moment for subscriptions that are on their way, and for acknowledgements."""
         self._is_stopping = True
         began = self._env.mono()
-        while True:
-            behind = [
-                follower
-                for follower in self._followers.values()
-                if follower.acknowledged < self._last and self._is_expected(follower.peer)
-            ]
-            if self._env.mono() >= (began + SILENT_NS if behind else self._last_at + OFFER_NS):
-                break
-            await self._env.sleep(STOP_POLL_S)
+
+        def left_s() -> float:
+            is_awaited = any(map(self._is_behind, self._followers.values()))
+            ends_at = began + SILENT_NS if is_awaited else self._last_at + OFFER_NS
+            return (ends_at - self._env.mono()) / SECOND
+
+        await self._reach.progress.wait_until(lambda: left_s() <= 0, due_in=left_s)
+        behind = list(filter(self._is_behind, self._followers.values()))
         for follower in behind:
             self._note(follower, is_outstanding=True)
         if behind:

@@ -19,6 +19,7 @@ from crdt import LogClosed
 from mesh.base.dispatch import Handled
 from mesh.base.errors import MeshError, NotHandedOver, SpaceDropped, SpaceNotReady
 from mesh.base.messages import Compare, Have, Holds
+from mesh.base.waits import wait_for_event
 from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
 from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
@@ -83,7 +84,7 @@ class Holders:
         else:
             self.audience = Audience(members=Insiders(rights.trust).of_space, may_keep=rights.vouches)
         self.holdings: dict[str, Holding] = {}  # by stream
-        self._waiting: dict[asyncio.Event, None] = {}  # wakes each call of ``until``
+        self._stepped = asyncio.Event()  # wakes the calls of ``until``
         # Invitations that arrived before the directory's entry.
         self._early: BoundedDict[tuple[str, NodeId], Compare] = BoundedDict(EARLY_MAX)
         self._notes: set[tuple[Origin, NodeId]] = set()  # the entries of ``Directory.outstanding`` to delete next
@@ -196,8 +197,7 @@ class Holders:
             for slot, seq in ended:  # on disk after the deletion, so that these logs cannot continue
                 self.directory.set_ended(slot, seq)
         self._copies.holders_changed(holding)
-        for changed in self._waiting:
-            changed.set()
+        self._stepped.set()
 
     # -- events and messages -----------------------------------------------------------------------------------------
 
@@ -520,19 +520,12 @@ class Holders:
             now = self._env.mono()
             if now >= deadline_ns:
                 return False
-            changed = asyncio.Event()
-            timer = self._env.call_at(min(now + POLL_NS, deadline_ns), changed.set)
-            self._waiting[changed] = None
-            try:
-                await changed.wait()
-            finally:
-                timer.cancel()
-                del self._waiting[changed]
+            self._stepped.clear()
+            await wait_for_event(self._stepped, min(POLL_NS, deadline_ns - now) / SECOND)
         return True
 
     def close(self) -> None:
         self._is_stopping = True
         for holding in self.holdings.values():
             holding.close()
-        for changed in self._waiting:
-            changed.set()
+        self._stepped.set()

@@ -27,6 +27,7 @@ from mesh.base.clock_steps import is_unset
 from mesh.base.errors import AccessDenied, Closed, SpaceDropped, SpaceReadOnly
 from mesh.base.reader import Readers
 from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
+from mesh.base.waits import wait_until
 from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, slot_of
 from mesh.protocol.facts import Dropped, PeerMisbehaved, SpaceStalled
 from mesh.protocol.reasons import DropReason
@@ -618,10 +619,8 @@ class Replica:
 
     async def end_of_compaction(self, deadline_ns: int) -> None:
         """Wait until no compaction is running or writing to disk has failed, but not beyond ``deadline_ns``."""
-        env = self.services.env
-        state = self.state
-        while not state.base.is_free and state.host.journal.fault is None and env.mono() < deadline_ns:
-            await env.sleep(POLL_S)
+        left_s = (deadline_ns - self.services.env.mono()) / SECOND
+        await wait_until(lambda: self.state.base.is_free or self.services.journal.fault is not None, POLL_S, left_s)
 
     async def flush(self) -> None:
         """Wait until the local writes are on disk. After a bulk load, also wait briefly for their compaction.
@@ -642,10 +641,9 @@ class Replica:
 
     async def _end_of_undo(self) -> None:
         """On a full volume, wait until the lost writes have left the document. Only then can the program delete."""
-        env = self.services.env
-        deadline_ns = env.mono() + FULL_WAIT_NS
-        while self.state.is_stale and self.services.journal.is_full and env.mono() < deadline_ns:
-            await env.sleep(POLL_S)
+        await wait_until(
+            lambda: not (self.state.is_stale and self.services.journal.is_full), POLL_S, FULL_WAIT_NS / SECOND
+        )
 
     # -- serving -----------------------------------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from mesh.base.waits import retry
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process import up
 from mesh.cli.process.up_options import UpOptions
@@ -40,14 +41,14 @@ async def turn_to_start(crew: NodeSettings) -> AsyncIterator[tuple[str, ...]]:
 
     Leave the block when this node answers commands. Two nodes that started at once would not see each other.
     """
+
+    async def lock() -> None:
+        held.enter_context(folder_lock(Path(crew.folder)))
+
     with ExitStack() as held:
         try:
             async with asyncio.timeout(TURN_S):
-                while True:
-                    with suppress(BlockingIOError):
-                        held.enter_context(folder_lock(Path(crew.folder)))
-                        break
-                    await asyncio.sleep(POLL_S)
+                await retry(lock, BlockingIOError, POLL_S)
         except OSError as failed:
             complain(
                 f"{crew.folder} cannot be locked ({failed.strerror or f'it was not free within {TURN_S:g} s'})",

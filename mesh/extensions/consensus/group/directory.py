@@ -49,6 +49,7 @@ class Directory:
             if key not in replaced:
                 self.groups[each.group] = max(each.generation, self.groups.get(each.group, 0))
         self.group = next(iter(self.groups)) if len(self.groups) == 1 else ""
+        self._context.progress.notify()
 
     def reopen(self) -> bool:
         """Rewrite all entries if the space was dropped, as data of format 3 may record. Returns whether it was.

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from msgspec import DecodeError, msgpack, structs
 
 from mesh.base.errors import Closed, MeshError
+from mesh.base.waits import wait_until
 from mesh.core.extension import Context
 from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.extensions.consensus.base.names import NOTES, REQUESTS
@@ -151,11 +152,9 @@ class Group:
             if index == (index := replica.raft.log.last_index):
                 break
             await asyncio.sleep(QUIET_S)
-        until = self._context.clock() + TRANSFER_S
         if (replica := self.replica) is not None and replica.transfer():
             # Stay until the successor leads, since it may need our vote.
-            while self._context.clock() < until and (replica.transfer() or not replica.has_leader):  # noqa: ASYNC110
-                await asyncio.sleep(AGAIN_S / 5)
+            await wait_until(lambda: not replica.transfer() and replica.has_leader, AGAIN_S / 5, TRANSFER_S)
 
     def close(self) -> None:
         self._is_closed = True

@@ -118,10 +118,9 @@ class Voters:
 
     async def _found(self, names: tuple[str | NodeId, ...], force: bool, until: float) -> None:
         directory = self._directory
-        while self._context.clock() < until and not all(map(self._is_present, names)):
-            if directory.groups and not force:
-                break
-            await asyncio.sleep(AGAIN_S)
+        await self._context.progress.wait_until(
+            lambda: all(map(self._is_present, names)) or (directory.groups and not force), until - self._context.clock()
+        )
         if directory.groups and not force:
             return
         nodes = sorted([await self._candidate(each) for each in names])

@@ -438,9 +438,7 @@ class Service:
 
 async def wait_for_all(events: dict[asyncio.Event, None], timeout_s: float) -> None:
     """Wait until the events that are listed now are set, for at most ``timeout_s``."""
-    try:
+    with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             for event in [*events]:
                 await event.wait()
-    except TimeoutError:
-        return

@@ -21,7 +21,6 @@ import asyncio
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Coroutine
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -30,6 +29,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from mesh.base.blocks import open_blocks
+from mesh.base.waits import wait_for_event
 from mesh.extensions.consensus.base.backend import Outcome
 from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
 from mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
@@ -386,8 +386,7 @@ class Leases:
         earlier_tries = attempt.status.operations.failed_tries.get(step)
 
         async def release() -> None:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(hold.decided.wait(), UNWIND_S)
+            await wait_for_event(hold.decided, UNWIND_S)
             tries = attempt.status.operations.failed_tries.get(step)
             try:
                 if tries is not None and tries != earlier_tries:

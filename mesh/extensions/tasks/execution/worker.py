@@ -322,12 +322,11 @@ class Worker:
                     await run.own.wait(run.is_idle)
         for run in [*self.runs.values()]:
             run.abort()
-        with suppress(TimeoutError):
-            while self._expects_release():
-                self._run_ended.clear()
-                # The limit starts anew with each release, so that a node with many tasks can release them all.
-                async with asyncio.timeout(RELEASE_S):
-                    await self._run_ended.wait()
+        while self._expects_release():
+            self._run_ended.clear()
+            # The limit starts anew with each release, so that a node with many tasks can release them all.
+            if not await wait_for_event(self._run_ended, RELEASE_S):
+                return
 
     def _expects_release(self) -> bool:
         """Return whether a run is worth waiting for. An idle one without a majority cannot write its release."""

@@ -16,6 +16,7 @@ from mcp import Client
 from mcp_types.version import HANDSHAKE_PROTOCOL_VERSIONS
 
 from mesh import Agent, Node, TaskContext
+from mesh.base.waits import wait_until
 from mesh.extensions.http.callers import Caller
 from mesh.extensions.mcp import sessions
 from mesh.extensions.mcp.server import MCPGateway
@@ -126,11 +127,11 @@ async def test_a_cancel_reaches_no_other_call(site: Site, at: int, caplog: pytes
 async def test_a_cancel_waits_for_the_call_that_it_has_overtaken(site: Site, at: int, monkeypatch) -> None:
     waiting = list[Any]()
 
-    async def wait_while(condition: Any, timeout: float) -> None:
+    async def wait_without_limit(condition: Any, event: asyncio.Event, timeout: float) -> None:
         waiting.append(condition)
-        await eventually(lambda: not condition())
+        await wait_until(condition, event)
 
-    monkeypatch.setattr(sessions, "wait_while", wait_while)
+    monkeypatch.setattr(sessions, "wait_until", wait_without_limit)
     session = await site.session()
     cancelling = asyncio.create_task(site.cancel(session, at))
     await eventually(lambda: len(waiting) == 2)
