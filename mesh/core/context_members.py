@@ -189,9 +189,12 @@ class ContextMembers:
         """Return the names of the members with a disk that no longer count, and are not retired."""
         return self._quorum.former.names()
 
-    def stopped_disks(self) -> list[NodeId]:
-        """Return the members with a disk that have left, and are not retired."""
-        return self._quorum.stopped_disks()
+    def absent_disks(self) -> dict[NodeId, str]:
+        """Return the names of all known members with a disk that are neither online nor retired."""
+        # A large mesh updates the quorum with a delay, so the member table is read too.
+        listed = [peer.id for peer in self.peers.values() if peer.has_disk]
+        known = [*self.former_disks(), *self.absences(), *self._quorum.stopped_disks(), *listed]
+        return {id: self.name_of(id) for id in known if not self._table.is_present(id) and not self.is_retired(id)}
 
     def state_age_s(self, member: NodeId) -> float | None:
         """See ``Quorum.state_age_s``."""

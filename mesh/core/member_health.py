@@ -58,16 +58,13 @@ def offline_members(context: Context) -> dict[NodeId, dict[str, Any]]:
 
     Nothing waits for a member that has stopped cleanly or was down for long, but its owner still has to see it.
     """
-    members = context.members
-    remembered = {*members.unheard(), *members.absences(), *members.stopped_disks()}
-    omitted = remembered.union(members.former_disks()) - {member.id for member in context.node.members()}
+    names = context.members.absent_disks()
     rows = {}
-    for id in sorted(omitted):
-        if not members.is_retired(id):
-            member = Member(id, members.name_of(id), "down", (), 0, None, has_disk=True)
-            rows[id] = member.as_dict() | _health_of(context, member) | {"state": "offline"}
-            if id not in remembered:
-                rows[id]["keeper"] = None  # only its name is stored
+    for id in sorted(names.keys() - {member.id for member in context.node.members()}):
+        member = Member(id, names[id], "down", (), 0, None, has_disk=True)
+        rows[id] = member.as_dict() | _health_of(context, member) | {"state": "offline"}
+        if context.members.state_age_s(id) is None:
+            rows[id]["keeper"] = None  # only its name is stored
     return rows
 
 

@@ -156,7 +156,7 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
 
 async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
     if member == context.id:
-        return BackupExtension.of(context.node).absent_disks()
+        return context.members.absent_disks()
     try:
         answer = await context.query(member, ABSENT_REQUEST, timeout=ASK_S)
         return {NodeId.parse(id): name for id, name in msgspec.convert(answer, dict[str, str]).items()}

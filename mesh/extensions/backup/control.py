@@ -47,7 +47,7 @@ class ListKeyCopies(ControlRequest, frozen=True, tag="backup.key-copies"):
         members = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present]
         reports = await asyncio.gather(*(report_of(context, member.id) for member in members))
         copied = []
-        unknown = [*extension.absent_disks().values()]
+        unknown = [*extension.context.members.absent_disks().values()]
         for member, report in zip(members, reports, strict=True):
             if report is None:
                 unknown.append(member.name)

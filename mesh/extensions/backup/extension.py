@@ -20,7 +20,6 @@ from mesh.extensions.backup.departures import Departures
 from mesh.extensions.backup.key_copies import KeyCopies, KeyCopy
 from mesh.extensions.backup.rights import BACKUP_REQUEST
 from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
 
 ABSENT_REQUEST = "mesh/backup/absent"
 REPORT_REQUEST = "mesh/backup/report"
@@ -90,16 +89,8 @@ class BackupExtension(Extension):
     async def _serve_report(self, request: Request[None]) -> Any:
         return msgspec.to_builtins(self.report())
 
-    def absent_disks(self) -> dict[NodeId, str]:
-        """The names of the members with a disk that this node has known, and that are neither online nor retired."""
-        context = self.context
-        recent = {
-            id: context.members.name_of(id) for id in (*context.members.absences(), *context.members.stopped_disks())
-        }
-        return context.members.former_disks() | recent
-
     async def _serve_absent(self, request: Request[None]) -> dict[str, str]:
-        return {str(id): name for id, name in self.absent_disks().items()}
+        return {str(id): name for id, name in self.context.members.absent_disks().items()}
 
     async def own_data(self, receiver: str) -> AsyncGenerator[Any, None]:
         """The name and size of each file, and then their blocks. Raises ``BackupError``, ``StorageFault``."""

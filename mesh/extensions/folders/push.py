@@ -15,7 +15,7 @@ from mesh.extensions.folders.catalog import FOLDERS_MAX
 from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.extension import FoldersExtension
 from mesh.extensions.folders.head import STAMP_STEP, Head, check_name, next_stamp
-from mesh.extensions.folders.runners import find_runners, offline_members
+from mesh.extensions.folders.runners import find_runners
 from mesh.extensions.folders.source import Entry, changed_during_push, read_piece
 from mesh.extensions.folders.transfers import Transfer, run_all
 from mesh.extensions.folders.tree import File, Tree, check_path, check_size, count_pieces, fingerprint
@@ -108,7 +108,7 @@ class Push:
         # Members are asked first, since those that run the folder restart as soon as they have the head.
         old = await self._contents.older_than(self._stamp)
         existing = [known.name for known in self._catalog.existing()]
-        offline = offline_members(self._folders)
+        offline = sorted(self._context.members.absent_disks())  # only they know whether they run the folder
         runners, silent = await find_runners(self._folders, self._name)
         head = _sign(self._context, self._name, self._stamp, blob, tree)
         is_shared = await self._catalog.publish(head)

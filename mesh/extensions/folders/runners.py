@@ -63,15 +63,6 @@ async def find_runners(folders: FoldersExtension, name: str) -> tuple[list[NodeI
     return [member for member in members if answers[member]], [member for member in members if answers[member] is None]
 
 
-def offline_members(folders: FoldersExtension) -> list[NodeId]:
-    """The members with a disk that miss a push now. Only they know whether they run the folder."""
-    context = folders.context
-    members = context.members
-    listed = [peer.id for peer in context.peers.values() if peer.has_disk]
-    known = {*listed, *members.unheard(), *members.stopped_disks(), *members.former_disks()}
-    return [member for member in sorted(known) if not context.is_present(member) and not members.is_retired(member)]
-
-
 def _latest_push(folders: FoldersExtension, label: str) -> Head | None:
     return folders.catalog.get(label.partition("@")[0])
 

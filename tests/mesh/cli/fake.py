@@ -145,10 +145,7 @@ class FakeNode:
                     state_age_s=lambda _: 90.0,
                     votes=lambda _: True,
                     is_retired=lambda _: False,
-                    unheard=list,
-                    absences=dict,
-                    stopped_disks=list,
-                    former_disks=dict,
+                    absent_disks=dict,
                 )
                 self._extensions[kind].open(
                     SimpleNamespace(
