@@ -14,7 +14,7 @@ reports. An expired member is remembered for another ``lease_s``, so that a late
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import lru_cache
 from typing import Literal, TypeAlias
 
@@ -57,6 +57,7 @@ class MemberStatus(Struct, frozen=True, gc=False):
     # It has a disk, and left while this node was down or isolated. It is remembered, since it may have the only copies.
     has_left_unseen: bool = False
     votes: bool = True  # False with ``keeper=False``
+    incarnation: int | None = None  # of its record in the member table
 
     @property
     def is_remembered(self) -> bool:
@@ -129,24 +130,32 @@ class Quorum:
         me = self._services.identity.id
         members = self._members
         came = []
+        unchanged = set()
         self._unheard = set(members)
         for node, state, durable, since in statuses:
-            if node != me:
-                self._unheard.discard(node)
-                held = members.pop(node, None)  # it is inserted again, so that the order follows the table
-                if held is not None and held.state == state == "down":
-                    since = min(since, held.since_ns)  # it was away already when this process first heard of it
-                if self._is_stopping and durable and state == "left" and held is not None and held.state != "left":
-                    state = PARTED
-                is_present = state in PRESENT
-                if is_present and (held is None or held.state not in PRESENT):
-                    came.append(node)
-                was_met = is_present or (held is not None and held.met)
-                # A member that goes from "down" straight to "left" has stopped while this node could not reach it.
-                was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
-                has_left_unseen = durable and state == "left" and was_unseen
-                members[node] = MemberStatus(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
-        self._store()
+            if node == me:
+                continue
+            self._unheard.discard(node)
+            held = members.pop(node, None)  # it is inserted again, so that the order follows the table
+            listed = self._services.network.table.get(node)
+            incarnation = listed.record.incarnation if listed else None
+            if held and held.state == state == "alive" and (held.since_ns, held.incarnation) == (since, incarnation):
+                members[node] = held
+                unchanged.add(node)
+                continue
+            if held is not None and held.state == state == "down":
+                since = min(since, held.since_ns)  # it was away already when this process first heard of it
+            if self._is_stopping and durable and state == "left" and held is not None and held.state != "left":
+                state = PARTED
+            is_present = state in PRESENT
+            if is_present and (held is None or held.state not in PRESENT):
+                came.append(node)
+            met = is_present or (held is not None and held.met)
+            # A member that goes from "down" straight to "left" has stopped while this node could not reach it.
+            was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
+            left_unseen = durable and state == "left" and was_unseen
+            members[node] = MemberStatus(node, state, durable, since, met, left_unseen, self.votes(node), incarnation)
+        self._store(unchanged=unchanged)
         self._set_timer()
         return came
 
@@ -166,7 +175,7 @@ class Quorum:
 
     # -- on disk -----------------------------------------------------------------------------------------------------
 
-    def _store(self, least_s: int = STORE_EVERY_NS // SECOND // 2) -> None:
+    def _store(self, least_s: int = STORE_EVERY_NS // SECOND // 2, unchanged: Container[NodeId] = ()) -> None:
         """Forget the members that have left or expired long ago, and store the others.
 
         A record is rewritten for a longer absence only if that has grown by at least ``least_s``.
@@ -180,7 +189,7 @@ class Quorum:
 
         puts: list[Put] = []
         for node, status in self._members.items():
-            if not status.is_remembered:
+            if node in unchanged or not status.is_remembered:
                 continue
             new = self._to_store(status)
             old = self._stored.get(node)
