@@ -6,7 +6,8 @@ rumour from another node. A rumour is believed only with the record of its incar
 correct peer has sent that record before.
 
 When a large mesh starts or heals, each node receives hundreds of records within milliseconds, over every link. So it
-batches them for a moment, and forwards each only to the peers that have not sent it meanwhile.
+batches them for a moment, and forwards each only to the peers that have not sent it meanwhile. A busy node
+forwards a series of new members at longer intervals, since a message on every link for each would be most of its work.
 
 A former member has left, or is down and has no disk. A new neighbour is sent only some of them. If it then sends
 outdated news about one that was left out, it gets the current state in reply.
@@ -38,12 +39,16 @@ from mesh.protocol.members import (
 from mesh.protocol.outdated import OutdatedNodes
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, Keeping, MemberRecord, Status, decode, sign
-from mesh.transport.base import MILLISECOND
+from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.errors import PeerFault, WrongVersion
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 GATHER = ("swim", "gather")  # the timer that sends the batch of records
 GATHER_NS = 5 * MILLISECOND  # guess: about what the same news takes to come by the other links of a LAN
+UNBATCHED_MEMBERS_MAX = 12  # in a mesh this small, even a burst of records takes few messages
+BUSY_GATHER_PER_MEMBER_NS = 10 * MILLISECOND  # the interval grows with the mesh, as the cost of receiving a batch does
+BUSY_GATHER_NS_MAX = 3 * SECOND
+BURST_NS = 30 * SECOND  # guess: how long after a series of joins the new members still open their links
 ACCUSERS_MAX = 16  # accusers that are remembered for one incarnation; by default only three confirmations matter
 CAUSES = ("closed", "timeout")  # the causes of a failure that are shown; an accuser could send any text
 
@@ -96,6 +101,8 @@ class Roster:
         self._greeted: dict[NodeId, None] = {}  # new peers whose digest of the table has not arrived yet
         self._batch: dict[bytes, None] = {}  # the records that wait to be forwarded
         self._held_by: dict[NodeId, set[bytes]] = {}  # those of them that each peer has already
+        self._forward_at = 0  # when the batch is due, or else when records were last forwarded
+        self.burst_until = 0  # in the future if members have recently joined faster than this node forwarded them
 
     @property
     def incarnation(self) -> int:
@@ -154,13 +161,24 @@ class Roster:
         before = self.flush()
         return [*before, *[Send(peer, message) for peer in self.peers if peer != besides]]
 
-    def _forward(self, fresh: list[bytes], peer: NodeId) -> list[RosterEffect]:
-        if self.table.size <= MEMBERS_FEW:
+    def _forward(self, fresh: list[bytes], peer: NodeId, now: int, *, may_wait: bool) -> list[RosterEffect]:
+        size = self.table.size
+        previous_at = min(now, self._forward_at)
+        if size <= UNBATCHED_MEMBERS_MAX or (size <= MEMBERS_FEW and now - previous_at >= GATHER_NS):
+            self._forward_at = now
             return self._flood(Records(fresh), besides=peer)
-        is_first = not self._batch
+        due = now + GATHER_NS
+        interval_end = previous_at + min(BUSY_GATHER_NS_MAX, size * BUSY_GATHER_PER_MEMBER_NS)
+        if may_wait and size > MEMBERS_FEW and interval_end > due:
+            due = interval_end
+            self.burst_until = now + BURST_NS
+        is_due_already = bool(self._batch) and self._forward_at <= due
         self._batch.update(dict.fromkeys(fresh))
         self._held_by.setdefault(peer, set()).update(fresh)
-        return [SetTimer(GATHER, GATHER_NS)] if is_first else []
+        if is_due_already:
+            return []
+        self._forward_at = due
+        return [SetTimer(GATHER, due - now)]
 
     def flush(self) -> list[RosterEffect]:
         """Send the batched records, each to the peers that do not have it."""
@@ -283,8 +301,13 @@ class Roster:
             return Emit(PeerMisbehaved(peer, "a member record must be signed by its member"))
         return record
 
-    def on_records(self, peer: NodeId, records: Collection[bytes], now: int) -> list[RosterEffect]:
-        """Apply the records from ``peer``, and forward the new ones. A peer that sends a forged one loses its link."""
+    def on_records(
+        self, peer: NodeId, records: Collection[bytes], now: int, may_wait: bool = False
+    ) -> list[RosterEffect]:
+        """Apply the records from ``peer``, and forward the new ones. A peer that sends a forged one loses its link.
+
+        With ``may_wait``, new members are forwarded at the interval of a busy node.
+        """
         out: list[RosterEffect] = []
         fresh: list[bytes] = []
         old = [decode(peer, raw) for raw in filter(self.table.former_raws.__contains__, records)]
@@ -295,6 +318,8 @@ class Roster:
             if not isinstance(record, MemberRecord):
                 out += [record, CloseLink(peer, "banned")]
                 break
+            if record.node in self.table or record.node in self.peers:
+                may_wait = False  # it may refute a suspicion, or this node may be the only one that has it
             if record.node == self.me:
                 out += self._refute(record.incarnation, now)
                 if not (record.left or set(record.addresses) <= set(self._record.addresses)):
@@ -313,7 +338,7 @@ class Roster:
                 peer, [(stale.node, stale.incarnation, LEFT if stale.left else ALIVE) for stale in old]
             )
         if fresh:
-            out += self._forward(fresh, peer)
+            out += self._forward(fresh, peer, now, may_wait=may_wait)
         return out
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:

@@ -41,7 +41,6 @@ from mesh.protocol.effects import (
 )  # fmt: skip
 from mesh.protocol.facts import MemberDown
 from mesh.protocol.inquiries import Finding, Inquiries, InquiryEffect, InquiryEnded
-from mesh.protocol.join_batches import JOINS, JoinBatches
 from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
 from mesh.protocol.prober import LinkWatch, Prober, ProberConfig, ProberEffect, Silent
@@ -63,6 +62,7 @@ PLAIN = frozenset({Send, SetTimer, CancelTimer})
 # After a peer has reported that it reaches a member, this node does not ask about that member for this time. That is
 # safe because the peer probes the member, and would flood its failure.
 VOUCHED_NS = 60 * SECOND
+BUSY_NS = 10 * SECOND  # guess: how long a node counts as busy after its event loop was late
 REFUTABLE = (SUSPECT, DOWN)  # the states that a member has to refute if it is alive
 
 
@@ -136,7 +136,6 @@ class Swim:
             members_max=config.members_max,
             peers=self._watches,
         )
-        self._joins = JoinBatches(self._roster)
         self.table = self._roster.table
         self.outdated = self._roster.outdated
         self._prober = Prober(self.table, self._watches, config.prober, rng)
@@ -150,6 +149,7 @@ class Swim:
         self._suspicions = Suspicions(config.suspicion)
         self._partition = PartitionWatch(config.partition)
         self._vouched: dict[NodeId, int] = {}  # when a peer last reported reaching each member that has no link
+        self._busy_until = 0
         self._started = False
 
     def admit_only(self, admits: Callable[[MemberRecord], bool]) -> None:
@@ -169,7 +169,7 @@ class Swim:
 
     def is_busy(self, now: int) -> bool:
         """Whether this node's event loop was late recently. Unlike ``health``, an answered probe does not reset it."""
-        return self._joins.is_busy(now)
+        return now < self._busy_until
 
     def rtt_ns(self, peer: NodeId) -> int:
         """Return the smoothed round-trip time to a linked peer, or a cautious estimate for another node."""
@@ -220,7 +220,7 @@ class Swim:
             case Announce(status, keeping):
                 return self._process(self._roster.announce(status, now, keeping), now)
             case Expel(member):
-                return self._release_joins(now) + self._process(self._roster.expel(member, now), now)
+                return self._process(self._roster.expel(member, now), now)
             case Leave():
                 return self._on_leave(now)
             case _:
@@ -234,9 +234,10 @@ class Swim:
                 self._prober.on_ack(peer, message.number, now)
                 return []
             case Records(raws, table):
-                return self._process(self._joins.on_records(peer, raws, now), now) + self._roster.compare(peer, table)
+                news = self._roster.on_records(peer, raws, now, self.is_busy(now))
+                return self._process(news, now) + self._roster.compare(peer, table)
             case Rumour():
-                return self._release_joins(now) + self._on_rumour(peer, message, now)
+                return self._on_rumour(peer, message, now)
             case ProbeFor(number, target):
                 return self._on_probe_for(peer, number, NodeId(target), now)
             case ProbeVerdict(number, target, verdict):
@@ -250,8 +251,6 @@ class Swim:
                 return self._process(self._prober.on_due(peer, now), now)
             case ("swim", "gather"):
                 return self._process(self._roster.flush(), now)
-            case ("swim", "joins"):
-                return self._release_joins(now)
             case ("swim", "tick"):
                 return self._on_tick(now)
             case ("swim", "suspect", NodeId() as member):
@@ -294,13 +293,13 @@ class Swim:
         out += [CancelTimer(("swim", "inquiry", target)) for target in self._inquiries]
         for member in [*self._suspicions]:
             out += self._suspicions.end(member)
-        out += map(CancelTimer, (TICK, GATHER, JOINS, SUSPECTED, HEALED))
+        out += map(CancelTimer, (TICK, GATHER, SUSPECTED, HEALED))
         out += [CloseLink(peer, "left") for peer in self._watches]
         return out
 
     def _on_late(self, by_ns: int, now: int) -> list[SwimEffect]:
         """Extend the timeouts after this node's loop was blocked, since it could not read answers in that time."""
-        self._joins.on_late(now)
+        self._busy_until = now + BUSY_NS
         if by_ns < self._late_ns:
             return []
         return [*self._process(self._prober.on_late(by_ns, now), now), *self._suspicions.slept(by_ns, now)]
@@ -396,9 +395,6 @@ class Swim:
 
     # -- news ---------------------------------------------------------------------------------------------------------
 
-    def _release_joins(self, now: int) -> list[SwimEffect]:
-        return self._process(self._joins.release(now), now)
-
     def _process(self, news: Iterable[RosterEffect | ProberEffect | InquiryEffect], now: int) -> list[SwimEffect]:
         """Act on the results of the roster, the prober and the inquiries. Effects for the runtime pass through."""
         out: list[SwimEffect] = []
@@ -489,7 +485,7 @@ class Swim:
     def _on_tick(self, now: int) -> list[SwimEffect]:
         out: list[SwimEffect] = [SetTimer(TICK, self._config.tick_ms * MILLISECOND)]
         # A burst of joins keeps all members busy. A false suspicion would add two floods, and so cause the next one.
-        self._prober.expect_slow_peers(self._joins.is_in_burst(now))
+        self._prober.expect_slow_peers(self.is_busy(now) and now < self._roster.burst_until)
         self._prober.recover()
         for target in self.table.stale(
             now - self._config.forget_s * SECOND, now - self._config.forget_diskless_s * SECOND

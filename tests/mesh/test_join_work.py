@@ -83,6 +83,13 @@ class Member:
     def sent(self):
         return Counter(type(effect.message) for effect in self.effects if isinstance(effect, fx.Send))
 
+    def sent_to(self, peer):
+        return [effect.message for effect in self.effects if isinstance(effect, fx.Send) and effect.peer == peer]
+
+    def forwarded(self):
+        """The records that were sent to the last peer."""
+        return {raw for sent in self.sent_to(self.peers[-1]) if isinstance(sent, Records) for raw in sent.records}
+
     def view(self):
         return {(member.id, member.incarnation, member.state) for member in self.stack.members()}
 
@@ -113,13 +120,13 @@ def test_a_member_of_a_small_mesh_is_not_suspected_while_it_accepts_a_dial(are_d
 
 
 @pytest.mark.parametrize("is_busy", [True, False])
-def test_a_hundred_joins_cost_a_busy_member_few_messages_and_an_idle_one_no_delay(is_busy):
+def test_a_hundred_joins_cost_a_busy_member_few_messages_and_are_listed_at_once(is_busy):
     member = Member(links=8, is_busy=is_busy)
     member.run_for(1)
     member.effects.clear()
     for other in OTHERS[KNOWN : KNOWN + 100]:
         member.receive(Records([record(other)]))
-        assert is_busy or member.stack.is_present(other.id)
+        assert member.stack.is_present(other.id)
         member.run_for(0.05)
     member.run_for(3)
     assert len(member.view()) == 1 + KNOWN + 100
@@ -144,21 +151,36 @@ def test_only_a_busy_member_in_a_burst_of_joins_waits_longer_for_a_silent_peer(i
 @given(st.lists(st.tuples(st.sampled_from([1, 1, 2, "down"]), st.integers(0, 7), st.integers(0, 2)), max_size=20))
 @settings(max_examples=40, deadline=None)
 def test_batches_change_no_result_and_delay_only_new_members(news):
-    busy = Member(links=3, is_busy=True)
-    idle = Member(links=3)
+    busy = Member(links=4, is_busy=True)
+    idle = Member(links=4)
     for what, number, sender in news:
         other = OTHERS[KNOWN + number]
         if what == "down":
             message = Rumour(other.id, 1, True, OTHERS[0].id, "timeout", b"")
         else:
             message = Records([record(other, what)])
+        before = idle.view()
         for member in (busy, idle):
-            member.run_for(0.05)
             member.receive(message, sender)
-        assert busy.view() <= idle.view()
-    busy.feed(fx.LinkClosed(busy.peers.pop(), "evicted"))
+            member.run_for(0.05)
+        assert busy.view() == idle.view()
+        if before - idle.view():  # a known member has changed
+            assert busy.forwarded() == idle.forwarded()
+    busy.feed(fx.LinkClosed(busy.peers.pop(0), "evicted"))
     busy.run_for(1)
-    assert busy.view() == idle.view()
+    assert busy.forwarded() == idle.forwarded()
+
+
+@pytest.mark.parametrize(("known", "at_once"), [(5, 3), (20, 1), (KNOWN, 0)])
+def test_a_mesh_of_medium_size_batches_only_the_records_that_follow_another(known, at_once):
+    member = Member(links=3, known=known)
+    member.run_for(1)
+    member.effects.clear()
+    for other in OTHERS[known : known + 3]:
+        member.receive(Records([record(other)]))
+    assert len(member.forwarded()) == at_once
+    member.run_for(0.05)
+    assert len(member.forwarded()) == 3
 
 
 @given(limit_s=st.floats(0.01, 20), turn_s=st.just(0) | st.floats(1, 10))

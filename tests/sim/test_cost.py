@@ -60,10 +60,10 @@ def test_a_start_of_forty_makes_few_links() -> None:
         assert connected(world)
 
 
-@pytest.mark.xfail(strict=True, reason="dialling three hints at a time saves handshakes, but takes 182 frames a node")
-def test_a_start_of_forty_tells_each_member_of_the_others_a_few_times() -> None:
+@pytest.mark.parametrize("seed", [7, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3))])
+def test_a_start_of_forty_tells_each_member_of_the_others_a_few_times(seed: int) -> None:
     count = 40
-    with World(seed=7) as world:
+    with World(seed=seed) as world:
         world.spawn(count)
         world.run_for(3.0)
         assert world.network.frames["sent"] <= 180 * count
