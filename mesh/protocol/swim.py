@@ -62,7 +62,9 @@ PLAIN = frozenset({Send, SetTimer, CancelTimer})
 # After a peer has reported that it reaches a member, this node does not ask about that member for this time. That is
 # safe because the peer probes the member, and would flood its failure.
 VOUCHED_NS = 60 * SECOND
-BUSY_NS = 10 * SECOND  # guess: how long a node counts as busy after its event loop was late
+# A node counts as busy for this multiple of each delay of its event loop, so a single short stall is soon forgotten.
+BUSY_FACTOR = 20
+BUSY_NS_MAX = 10 * SECOND
 REFUTABLE = (SUSPECT, DOWN)  # the states that a member has to refute if it is alive
 
 
@@ -299,7 +301,7 @@ class Swim:
 
     def _on_late(self, by_ns: int, now: int) -> list[SwimEffect]:
         """Extend the timeouts after this node's loop was blocked, since it could not read answers in that time."""
-        self._busy_until = now + BUSY_NS
+        self._busy_until = min(max(now, self._busy_until) + BUSY_FACTOR * by_ns, now + BUSY_NS_MAX)
         if by_ns < self._late_ns:
             return []
         return [*self._process(self._prober.on_late(by_ns, now), now), *self._suspicions.slept(by_ns, now)]

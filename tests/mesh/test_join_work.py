@@ -148,6 +148,18 @@ def test_only_a_busy_member_in_a_burst_of_joins_waits_longer_for_a_silent_peer(i
     assert not member.stack.is_present(silent)
 
 
+def test_one_short_stall_during_joins_does_not_delay_the_detection_of_a_failure():
+    member = Member(links=8)
+    member.run_for(1)
+    member.feed(fx.LoopLate(60 * MILLISECOND))
+    for other in OTHERS[KNOWN : KNOWN + 5]:
+        member.receive(Records([record(other)]))
+    member.run_for(2)
+    silent = member.peers.pop()
+    member.run_for(5)
+    assert not member.stack.is_present(silent)
+
+
 @given(st.lists(st.tuples(st.sampled_from([1, 1, 2, "down"]), st.integers(0, 7), st.integers(0, 2)), max_size=20))
 @settings(max_examples=40, deadline=None)
 def test_batches_change_no_result_and_delay_only_new_members(news):
