@@ -487,7 +487,8 @@ class Swim:
     def _on_tick(self, now: int) -> list[SwimEffect]:
         out: list[SwimEffect] = [SetTimer(TICK, self._config.tick_ms * MILLISECOND)]
         # A burst of joins keeps all members busy. A false suspicion would add two floods, and so cause the next one.
-        self._prober.expect_slow_peers(self.is_busy(now) and now < self._roster.burst_until)
+        is_overloaded = self._busy_until - now > BUSY_FACTOR * self._late_ns
+        self._prober.expect_slow_peers(is_overloaded and now < self._roster.burst_until)
         self._prober.recover()
         for target in self.table.stale(
             now - self._config.forget_s * SECOND, now - self._config.forget_diskless_s * SECOND

@@ -180,6 +180,7 @@ def test_batches_change_no_result_and_delay_only_new_members(news):
             assert busy.forwarded() == idle.forwarded()
     busy.feed(fx.LinkClosed(busy.peers.pop(0), "evicted"))
     busy.run_for(1)
+    idle.run_for(1)
     assert busy.forwarded() == idle.forwarded()
 
 
