@@ -94,7 +94,8 @@ class Members:
         return iter(())
 
     def get(self, node: NodeId) -> Any:
-        return SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", name="", keeping="yes"))
+        record = SimpleNamespace(version=PROTOCOL_VERSION, status="", name="", keeping="yes", incarnation=1)
+        return SimpleNamespace(record=record)
 
     def is_up_to_date(self, node: NodeId) -> bool:
         return True

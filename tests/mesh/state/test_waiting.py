@@ -13,7 +13,7 @@ from mesh.base.errors import Closed, NotConfirmed, SpaceReadOnly, TransactionSpa
 from mesh.base.wire import encode
 from mesh.protocol.facts import LogForked
 from mesh.state.replica.model.fork_proof import Proof
-from mesh.state.replica.repair import bridge
+from mesh.state.replica.repair import forced_compaction
 from mesh.transport.frame import GENESIS, parse
 from mesh.transport.tasks import start_later
 from tests import inside
@@ -337,7 +337,7 @@ def test_what_waits_for_the_end_of_a_transaction_does_not_keep_the_loop_busy(wha
     transaction = a.space().transaction()
     transaction.__enter__()
     if what == "snapshot":
-        b.decide(bridge.on_former_secret)  # it compacts its space, and has no frames to serve any more
+        b.decide(forced_compaction.on_former_secret)  # it compacts its space, and has no frames to serve any more
         table.serve(b, a.id, slot_of(c), 0)
     else:
         proof = Proof.of(parse(frame), parse(forged(c, 1, GENESIS, 50)))
@@ -393,7 +393,7 @@ def test_a_node_that_ended_leaves_no_timer_behind() -> None:
     a.space().counter("n").increment()
     table.env.run_for(1.0)
     a.disk.full = True
-    a.decide(bridge.on_damage)
+    a.decide(forced_compaction.on_damage)
     a.space().counter("n").increment()
     table.env.run_for(0.1)
     asyncio.run(a.spaces.close())
