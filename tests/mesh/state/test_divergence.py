@@ -13,7 +13,7 @@ from mesh.base.messages import CHUNK_BYTES_MAX, SnapshotPart, StateAsk, StateHas
 from mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateRepaired
 from mesh.state.replica.compaction import checkpoints
 from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.repair import bridge
+from mesh.state.replica.repair import forced_compaction
 from mesh.state.replica.repair.divergence import version_of
 from mesh.state.replica.replica import Replica
 from mesh.transport.frame import seal
@@ -103,7 +103,7 @@ def test_purges_that_nobody_was_asked_about_leave_all_replicas_equal(kind: str, 
                 case 1 | 2:
                     tell(other, peer)
                 case 3:
-                    other.decide(bridge.on_former_secret)  # it compacts, and so sends a snapshot
+                    other.decide(forced_compaction.on_former_secret)  # it compacts, and so sends a snapshot
                     tell(other, peer)
                 case _:
                     edit(rng, replica(peer).doc, kind)
