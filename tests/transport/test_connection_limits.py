@@ -245,3 +245,33 @@ async def test_who_is_pushed_out_before_anybody_looked_is_hung_up_on(net: Net, m
             writer.close()
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_an_eviction_while_the_peer_gives_up_logs_nothing(net: Net, turns: int) -> None:
+    """An overloaded node reads the end of TLS, the request and the peer's close at once, in any turn of an eviction."""
+    listener = await net.listen()
+    loop = asyncio.get_running_loop()
+    errors = []
+    loop.set_exception_handler(lambda _, error: errors.append(error))
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
+    tls = client_context().wrap_bio(incoming, outgoing)
+    with socket.create_connection(("127.0.0.1", listener.port)) as peer:
+        peer.setblocking(False)
+        while True:
+            try:
+                tls.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                peer.sendall(outgoing.read())
+                incoming.write(await loop.sock_recv(peer, 1 << 16))
+        tls.write(f"GET {PATH} HTTP/1.1\r\nHost: node\r\n\r\n".encode())
+        with pytest.raises(ssl.SSLWantReadError):
+            tls.unwrap()
+        peer.sendall(outgoing.read())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await listener.finish()
+    gc.collect()  # asyncio logs a failed task when it is collected
+    assert errors == []

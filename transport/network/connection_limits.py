@@ -20,6 +20,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from aiohttp.web_protocol import RequestHandler
+
 from ..runtime.process_forks import hold
 from ..system.network import close_quietly
 from ..tasks import resolve_if_pending, start_later
@@ -42,7 +44,7 @@ class Acceptor:
     """
 
     def __init__(
-        self, listeners: Sequence[socket.socket], context: ssl.SSLContext, make: Callable[[], asyncio.Protocol]
+        self, listeners: Sequence[socket.socket], context: ssl.SSLContext, make: Callable[[], RequestHandler]
     ) -> None:
         self.counts: Counter[str] = Counter()  # "accepted", and the failures "tls", "slow", "crowded" and "no_socket"
         self._listeners = listeners
@@ -52,7 +54,7 @@ class Acceptor:
         # The two stages, each with its oldest connection first.
         self._silent: dict[_PendingSocket, None] = {}
         self._upgrading: dict[_PendingSocket, None] = {}
-        self._by_protocol: dict[asyncio.Protocol, _PendingSocket] = {}
+        self._by_protocol: dict[RequestHandler, _PendingSocket] = {}
         self._timeouts = GrowingTimeouts()  # by host
         self._tasks = [start_later(self._accept(listener), "door") for listener in listeners]
 
@@ -61,7 +63,7 @@ class Acceptor:
         """The number of sockets that are not WebSockets yet."""
         return len(self._silent) + len(self._upgrading)
 
-    def admitted(self, protocol: asyncio.Protocol) -> None:
+    def admitted(self, protocol: RequestHandler) -> None:
         """Release the slot and the timer of a connection."""
         if entry := self._by_protocol.get(protocol):
             self._forget(entry)
@@ -126,7 +128,9 @@ class Acceptor:
         except asyncio.CancelledError:
             # It was evicted. If this were raised, the task would keep the traceback, and with it 0.3 MB of TLS buffers,
             # until the next garbage collection. A flood fills the memory faster than that.
-            pass
+            if entry.protocol is not None:
+                # It may have a request already, and asyncio's TLS transport is unusable once both sides have closed it.
+                entry.protocol.force_close()
 
     async def _hello(self, accepted: socket.socket) -> None:
         """Wait until the kernel holds a whole TLS ClientHello. Raises ``OSError`` for other data, or at the end."""
@@ -192,7 +196,7 @@ class _PendingSocket:
         self.host = host
         self.socket = accepted
         self.since = since  # when it entered its present stage
-        self.protocol: asyncio.Protocol | None = None  # once this is set, asyncio owns the socket
+        self.protocol: RequestHandler | None = None  # once this is set, asyncio owns the socket
         self.transport: asyncio.Transport | None = None
 
     def hang_up(self) -> None:
