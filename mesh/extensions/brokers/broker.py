@@ -165,14 +165,6 @@ def read_ahead_of(url: Url) -> int:
     return url.integer("read_ahead", READ_AHEAD_BYTES, least=1 << 16, most=1 << 30)
 
 
-def starts_at_newest(url: Url, default: str = "oldest") -> bool:
-    """Whether the option ``start`` lets a new group skip the existing messages. Raises ``InvalidUrl``."""
-    start = url.options.get("start", default)
-    if start not in ("oldest", "newest"):
-        raise url.invalid("has an invalid start=", "Give oldest or newest")
-    return start == "newest"
-
-
 def use_senders_id(record: Record, prefix: str, *, may_be_redelivered: bool) -> None:
     """Name a record by the id in its header, if it has one. A sender that repeats a message writes a second record.
 

@@ -15,16 +15,7 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Me
 
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import (
-    ID,
-    NO_HEADERS,
-    Broker,
-    Record,
-    RecordsRefused,
-    read_ahead_of,
-    starts_at_newest,
-    use_senders_id,
-)
+from mesh.extensions.brokers.broker import ID, NO_HEADERS, Broker, Record, RecordsRefused, read_ahead_of, use_senders_id
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.address import join_address
 
@@ -39,7 +30,7 @@ BATCH_BYTES_MAX = 1_000_000  # the client's default
 REQUEST_OVERHEAD_BYTES = 500  # upper bounds of what the protocol adds
 RECORD_OVERHEAD_BYTES = 100  # this also keeps a batch below the client's limit of 10,000 records
 HEADER_OVERHEAD_BYTES = 10
-MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+MECHANISMS = ("plain", "scram-sha-256", "scram-sha-512")
 COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
 
 PRODUCER = {
@@ -59,6 +50,8 @@ CONSUMER = {
     "isolation.level": "read_committed",
     "max.poll.interval.ms": 300_000,
     "fetch.queue.backoff.ms": 10,  # when its queue is full; the default of a second lets it run empty
+    "topic.metadata.refresh.interval.ms": 10_000,  # by default, added partitions stay unread for five minutes
+    "topic.metadata.propagation.max.ms": 0,  # by default, a deleted topic is not reported for 30 s
 }
 
 # After these errors the group rebalances, and each partition is read again from its last committed offset.
@@ -69,6 +62,7 @@ REBALANCING = {
     KafkaError._ASSIGNMENT_LOST,
 }
 NOT_CREATED = {KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE}
+NO_ANSWER = {KafkaError._TIMED_OUT, KafkaError._MSG_TIMED_OUT, KafkaError._TRANSPORT, KafkaError._WAIT_COORD}
 NEVER_TAKEN = {
     KafkaError.MSG_SIZE_TOO_LARGE: "the limit is the topic's max.message.bytes",
     KafkaError.RECORD_LIST_TOO_LARGE: "the limit is the topic's segment.bytes",
@@ -91,19 +85,17 @@ class KafkaBroker(Broker):
     def __init__(self, url: Url) -> None:
         url.check_options("group", "session", "mechanism", "compression", "bytes_max", "start", "read_ahead")
         self.read_ahead_bytes = read_ahead_of(url)
-        self._starts_at_newest = starts_at_newest(url)
+        self._starts_at_newest = url.choice("start", ("oldest", "newest"), "oldest") == "newest"
         self._url = url
         self._topic = url.path
         self._servers = ",".join(join_address(*each) for each in url.addresses(9092))
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,249}", self._topic) or self._topic in (".", ".."):
             raise url.invalid("has no valid topic", "Write kafka://HOST/TOPIC, with letters, digits and . _ -")
         self._session_ms = int(1000 * url.number("session", SESSION_S, least=1, most=300))
-        self._mechanism = _choice(url, "mechanism", MECHANISMS)
-        self._compression = _choice(url, "compression", COMPRESSIONS)
+        self._mechanism = url.choice("mechanism", MECHANISMS, "plain").upper()
+        self._compression = url.choice("compression", COMPRESSIONS, "none")
         self._bytes_max = url.integer("bytes_max", 1_000_000, least=1000, most=10**9)
-        if not url.user and (
-            "mechanism" in url.options or url.has_inline_password or url.password_file or url.password_env
-        ):
+        if not url.user and ("mechanism" in url.options or url.names_password):
             raise url.invalid("has no user to log in", "Write kafka://USER@HOST/TOPIC")
         self._worker = Worker("kafka")
         self._commit_waits = False  # for the thread, so a poll ends early
@@ -124,10 +116,13 @@ class KafkaBroker(Broker):
     async def __aenter__(self) -> Self:
         try:
             await self._worker.run(self._replace_client, Producer, {"allow.auto.create.topics": False})
-            self._origin = f"kafka:{(await self._metadata()).cluster_id}/{self._topic}"
+            metadata = await self._metadata()
         except BaseException:
             await self.__aexit__()
             raise
+        self._origin = f"kafka:{metadata.cluster_id}/{self._topic}"
+        addresses = [join_address(broker.host, broker.port) for broker in metadata.brokers.values()]
+        self._listeners_remedy = f"Check that the brokers are reachable at advertised.listeners {addresses!r:.200}"
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -138,7 +133,7 @@ class KafkaBroker(Broker):
         if not self._is_producer:
             settings = {**PRODUCER, "compression.type": self._compression, "message.max.bytes": self._bytes_max}
             await self._worker.run(self._replace_client, Producer, settings)
-            await self._wait_for_creation()
+            await self._check_topic(CREATION_S)
             self._is_producer = True
         refused: dict[int, str] = {}
         # A broker refuses a whole batch for one record, or for their sum. Its records are then sent one by one, so the
@@ -165,6 +160,7 @@ class KafkaBroker(Broker):
         }
         await self._worker.run(self._replace_client, Consumer, CONSUMER | settings)
         await self._check_topic()
+        await self._check_coordinator()
         if self._starts_at_newest:
             await self._worker.run(self._skip_if_new, (await self._metadata()).topics[self._topic].partitions)
         await self._worker.run(
@@ -211,28 +207,39 @@ class KafkaBroker(Broker):
                 return await self._worker.run(self._client.list_topics, self._topic, timeout_s)
             except KafkaException as failed:
                 cause = failed.args[0]
-            await self._worker.run(self._serve_callbacks)
+            serve_callbacks = self._poll if isinstance(self._client, Consumer) else self._client.poll
+            await self._worker.run(serve_callbacks, 0)
             if any(each.code() == KafkaError._ALL_BROKERS_DOWN or each.fatal() for each in self._errors):
                 break
         cause = next((each for each in self._errors if each.code() != KafkaError._ALL_BROKERS_DOWN), cause)
         raise _as_exception(cause)
 
-    async def _wait_for_creation(self) -> None:
+    async def _check_topic(self, creation_pauses_s: Sequence[float] = ()) -> None:
         """A broker with ``auto.create.topics.enable`` reports a topic as unknown while it creates it for a producer."""
-        for pause_s in CREATION_S:
-            error = (await self._metadata()).topics[self._topic].error
-            if error is None or error.code() not in NOT_CREATED:
-                break
-            await asyncio.sleep(pause_s)
-        await self._check_topic()
-
-    async def _check_topic(self) -> None:
         if fatal := next((each for each in self._errors if each.fatal()), None):
             raise ConnectionError(fatal.str())
-        if error := (await self._metadata()).topics[self._topic].error:
-            raise AdapterError(
-                f"the topic {self._topic!r} cannot be used: {error.str()}", "Create it, and give the user access to it"
-            )
+        pauses_s = deque(creation_pauses_s)
+        while error := (await self._metadata()).topics[self._topic].error:
+            if not pauses_s or error.code() not in NOT_CREATED:
+                raise self._topic_error(error)
+            await asyncio.sleep(pauses_s.popleft())
+
+    async def _check_coordinator(self) -> None:
+        """The client would wait for it silently and for ever, while the address in the URL still serves metadata."""
+        for timeout_s in ASK_S * 2:  # it takes two more connections
+            try:
+                await self._worker.run(self._client.committed, [TopicPartition(self._topic, 0)], timeout_s)
+            except KafkaException as failed:
+                if failed.args[0].code() in NO_ANSWER:  # joining the group retries or reports any other error
+                    await self._worker.run(self._poll, 0)  # only a poll reports that access is denied
+                    continue
+            return
+        remedy = f"{self._listeners_remedy}, and that there are enough for offsets.topic.replication.factor"
+        raise AdapterError(f"the coordinator of the group {self._group!r} does not respond", remedy)
+
+    def _topic_error(self, error: Any) -> AdapterError:
+        reason = f"the topic {self._topic!r} cannot be used: {error.str()}"
+        return AdapterError(reason, "Create it, and give the user access to it")
 
     async def _deliver(self, records: Mapping[int, Record]) -> dict[int, str]:
         """Produce the records, and return the reason for each one that Kafka rejects permanently."""
@@ -242,6 +249,8 @@ class KafkaBroker(Broker):
             if self._errors:
                 await self._check_topic()
         if error := next((each for each in failures.values() if each.code() not in NEVER_TAKEN), None):
+            if error.code() in NO_ANSWER:
+                raise AdapterError(error.str(), self._listeners_remedy)
             raise ConnectionError(error.str())
         return {at: error.str() for at, error in failures.items()}
 
@@ -250,7 +259,7 @@ class KafkaBroker(Broker):
     def _replace_client(self, kind: Any, settings: Mapping[str, Any]) -> None:
         self._close_client()
         shared = {"bootstrap.servers": self._servers, "client.id": "gossamer", "socket.keepalive.enable": True}
-        quiet = {"error_cb": self._errors.append, "log_level": 0}  # it would write to standard error
+        quiet = {"error_cb": self._on_error, "log_level": 0}  # it would write to standard error
         self._client = kind({**shared, **quiet, **security_settings(self._url, self._mechanism), **settings})
 
     def _close_client(self) -> None:
@@ -261,12 +270,6 @@ class KafkaBroker(Broker):
         elif client is not None:
             client.purge(blocking=False)  # the route sends them again, and a late copy would be out of order
             client.poll(0)
-
-    def _serve_callbacks(self) -> None:
-        if isinstance(self._client, Consumer):
-            self._poll(0)
-        else:
-            self._client.poll(0)
 
     def _produce(self, records: Mapping[int, Record], failures: dict[int, Any]) -> None:
         def on_delivery(at: int, error: Any, _: Any) -> None:
@@ -441,6 +444,13 @@ class KafkaBroker(Broker):
         self._assigned = set()
         self._generation += 1
 
+    def _on_error(self, error: Any) -> None:
+        self._errors.append(error)
+        if self._assigned and error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
+            # The client would keep its positions for a new topic of this name, and skip the first records.
+            self._on_revoke()
+            self._failure = self._topic_error(error)
+
     def _on_commit(self, error: Any, partitions: Sequence[Any]) -> None:
         for each in filter(None, (error, *(each.error for each in partitions))):
             if each.code() not in REBALANCING:
@@ -484,14 +494,6 @@ def _batches(records: Sequence[Record], bytes_max: int) -> Iterator[dict[int, Re
         batch_bytes += size
     if batch:
         yield batch
-
-
-def _choice(url: Url, name: str, choices: Sequence[str]) -> str:
-    """The option ``name``, or the first choice."""
-    for each in choices:
-        if url.options.get(name, each).lower() == each.lower():
-            return each
-    raise url.invalid(f"has an invalid {name}=", f"Give one of {', '.join(choices)}")
 
 
 def _as_text(headers: Sequence[tuple[str, bytes | None]]) -> dict[str, str]:

@@ -21,7 +21,7 @@ from pamqp.exceptions import AMQPInternalError
 
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
+from mesh.extensions.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of
 from mesh.extensions.brokers.errors import BrokerFull
 from mesh.extensions.brokers.rabbitmq_bookmarks import Cluster, StreamPosition
 from mesh.extensions.brokers.rabbitmq_consumer import (
@@ -85,7 +85,7 @@ class RabbitBroker(Broker):
         self.is_durable = self.can_reject = bool(self._queue)
         self.read_ahead_bytes = read_ahead_of(url)
         self.returns_max = url.integer("delivery_limit", DELIVERY_LIMIT, least=1) if self._queue else None
-        self._starts_at_newest = starts_at_newest(url, "newest")
+        self._starts_at_newest = url.choice("start", ("oldest", "newest"), "newest") == "newest"
         self._bookmarks: MutableMapping[str, Any] = {}
         self._position: StreamPosition | None = None
         self._owners: list[Any] = []  # each closes its channel when it is freed

@@ -31,7 +31,6 @@ from mesh.extensions.brokers.broker import (
     Record,
     RecordsRefused,
     read_ahead_of,
-    starts_at_newest,
     use_senders_id,
 )
 from mesh.extensions.brokers.read_ahead import USUAL_DELIVERIES
@@ -132,7 +131,7 @@ class RedisStream(_Redis):
         super().__init__(url)
         url.check_options("stream", "group", "maxlen", "start", "read_ahead", *OPTIONS)
         self.read_ahead_bytes = read_ahead_of(url)
-        self._start = "$" if starts_at_newest(url) else "0"
+        self._start = "$" if url.choice("start", ("oldest", "newest"), "oldest") == "newest" else "0"
         self._body_bytes_max = 0  # no limit
         self._stream = url.options["stream"]
         self._trim = ("MAXLEN", "~", maxlen) if (maxlen := url.integer("maxlen", 0, least=1)) else ()

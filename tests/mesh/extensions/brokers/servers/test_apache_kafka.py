@@ -131,6 +131,48 @@ async def test_records_larger_than_the_read_ahead_arrive_with_any_compression(br
     assert [*map(len, received)] == [3_000_000] * len(compressions)
 
 
+async def test_a_route_reads_all_of_a_recreated_topic_and_of_an_added_partition(broker: ApacheKafka) -> None:
+    from confluent_kafka import Producer
+    from confluent_kafka.admin import NewPartitions
+
+    agent = Agent("ledger")
+    handled: list[int] = []
+
+    @agent.capability("record")
+    async def record(number: int) -> None:
+        handled.append(number)
+
+    async def forward(numbers: range, partition: int) -> None:
+        async def has_partition() -> bool:
+            return partition in producer.list_topics("changing").topics["changing"].partitions
+
+        async def is_finished() -> bool:
+            return numbers[-1] in handled and await plain.unacknowledged() == 0
+
+        producer = Producer({"bootstrap.servers": broker.admin_address, "enable.idempotence": True})
+        await until(has_partition)
+        for number in numbers:
+            producer.produce("changing", str(number), partition=partition)
+        await asyncio.to_thread(producer.flush)
+        async with PlainKafka(broker.admin_address, "changing") as plain:
+            await until(is_finished)
+        assert [*dict.fromkeys(handled)] == [*range(numbers.stop)]
+
+    async def is_blocked() -> bool:
+        return "cannot be used" in route.problem
+
+    broker.create_topic("changing", 1)
+    async with new_node("worker") as node, node.bridge(url_of(broker, "changing"), "call:record") as route:
+        node.add(agent)
+        await forward(range(3), 0)
+        await asyncio.wrap_future(broker.admin.delete_topics(["changing"])["changing"])
+        await until(is_blocked)
+        broker.create_topic("changing", 1)
+        await forward(range(3, 10), 0)
+        await asyncio.wrap_future(broker.admin.create_partitions([NewPartitions("changing", 2)])["changing"])
+        await forward(range(10, 12), 1)
+
+
 async def send_numbers(node: Node, numbers: range) -> None:
     """Call the route until the broker has confirmed each number."""
     waiting = iter(numbers)

@@ -18,7 +18,7 @@ from mesh.base.urls.url import Url
 from mesh.extensions.brokers.broker import Record, RecordsRefused
 from tests.mesh.extensions.brokers.servers.support import Place, bodies, driver, numbered, take, until
 from tests.mesh.extensions.gateway.certificates import Authority
-from tests.services import Kafka, need_client
+from tests.services import Kafka, free_port, need_client
 
 pytestmark = pytest.mark.services
 
@@ -57,6 +57,19 @@ async def test_a_missing_topic_is_named_and_not_created(kafka: Kafka) -> None:
         async with driver(f"kafka://{kafka.address}/absent") as receiver:
             with pytest.raises(AdapterError, match="'absent' cannot"):
                 await receiver.subscribe(1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sends", [False, True])
+async def test_a_wrong_advertised_listener_is_named(kafka: Kafka, sends: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    from mesh.extensions.brokers.kafka import PRODUCER
+
+    monkeypatch.setitem(PRODUCER, "message.timeout.ms", 11_000)
+    kafka.create_topic("orders")
+    kafka.mock("broker_set_host_port", 1, b"127.0.0.1", port := free_port())
+    with pytest.raises((AdapterError, ConnectionError), match=f"127.0.0.1:{port}"):
+        async with driver(f"kafka://{kafka.address}/orders") as broker:
+            await (broker.send(numbered(range(1))) if sends else broker.subscribe(1))
 
 
 async def test_a_tombstone_and_any_header_can_be_read(place: Place) -> None:
