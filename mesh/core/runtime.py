@@ -261,7 +261,7 @@ class Runtime:
             on_unreached=lambda member, refused: self.links.on_unreached(member, refused),
             is_served=self.stack.overlay.serves,
             lacks_links=self.stack.overlay.lacks_links,
-            spread_ns=self.stack.dial_spread_ns,
+            delay_ns=self.stack.dial_delay_ns,
             gate=self.admission.gate if self.admission else None,
             boot=boot,
             is_isolated=self.restore is not None and self.restore.is_copy,

@@ -58,7 +58,7 @@ from mesh.transport.discovery.lan_multicast_core import RESPONDERS
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 # A new node dials members itself, so their dials of it are needed only if a firewall blocks its own.
-DIAL_SPREAD_NS = 250 * MILLISECOND  # the new node is then still searching
+DIAL_DELAY_NS = 125 * MILLISECOND  # the new node is then still searching
 BUSY_DIAL_GAP_NS = 2 * SECOND  # the average time between such dials by all busy members together
 
 
@@ -159,16 +159,16 @@ class Stack:
         """Whether ``node`` is a member that is alive or suspect."""
         return self.swim.table.is_present(node)
 
-    def dial_spread_ns(self, source: str, now: int) -> int:
-        """Return the period over which the members spread their dials of a node that ``source`` has discovered."""
+    def dial_delay_ns(self, source: str, now: int) -> tuple[int, int] | None:
+        """Return the shortest and longest delay of a dial of a node that ``source`` has discovered, if it has one."""
         overlay = self.overlay
         if overlay.is_full_mesh or not overlay.links:
-            return 0
+            return None
         if not self.swim.is_busy(now):
-            return DIAL_SPREAD_NS
+            return DIAL_DELAY_NS, DIAL_DELAY_NS  # no jitter, or the first dial would be the node's only link
         # All members hear an announcement by mDNS, but only a sample handles a multicast query.
         hearers = overlay.size if source == "mdns" else min(overlay.size, RESPONDERS)
-        return hearers * BUSY_DIAL_GAP_NS
+        return 0, hearers * BUSY_DIAL_GAP_NS
 
     def explain(self) -> dict[str, object]:
         """Return the state of each protocol as plain values, for ``gossamer doctor`` and ``node.explain()``."""

@@ -266,7 +266,7 @@ def test_a_stream_of_new_nodes_gets_a_few_mdns_answers_a_second_from_a_large_mes
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_large_mesh_behind_firewalls_still_dials_a_script(seed):
+def test_a_large_mesh_behind_firewalls_gives_a_script_spare_links(seed):
     with World(seed=seed) as world:
         members = world.spawn(18)
         members[0].node.register("price").set(5)
@@ -274,3 +274,4 @@ def test_a_large_mesh_behind_firewalls_still_dials_a_script(seed):
         world.firewall(members)
         (script,) = world.spawn(names=["script"], data=None)
         assert world.run_in(script, sell(script.node)) == 5
+        assert len(inside.dialer(script.node).links) >= 4

@@ -65,8 +65,8 @@ class Dialer:
     - ``on_refused`` reports a failed handshake, once in ``report_again_s`` for each host, reason and peer.
     - ``is_served(member)`` returns whether the overlay knows the member, and will ask for a link if it needs one. Hints
       of such a member are not dialed. Otherwise every node of a large mesh would dial each new one, and be dropped.
-    - ``spread_ns(source, now)`` returns the longest random delay before a node that this source has discovered is
-      dialed. It is 0 unless many other members have discovered that node too.
+    - ``delay_ns(source, now)`` returns the range of the delay before a node that this source has discovered is
+      dialed. It is None unless many other members have discovered that node too.
 
     A backup that is opened as a copy ``is_isolated``: it ignores all hints, and accepts only clients. ``boot`` is a
     random id for this start of the node, by which peers recognise a restart.
@@ -80,7 +80,7 @@ class Dialer:
         boot: bytes = b"", is_isolated: bool = False, check_key: KeyCheck = assume_unused,
         on_clone: Callable[[], None] = ignore, on_seed: Callable[[NodeId], None] = ignore,
         on_outdated: Callable[[NodeId], None] = ignore,
-        spread_ns: Callable[[str, int], int] = lambda source, now: 0,
+        delay_ns: Callable[[str, int], tuple[int, int] | None] = lambda source, now: None,
         lacks_links: Callable[[], bool] = lambda: False,
     ) -> None:  # fmt: skip
         self._env = env
@@ -134,7 +134,7 @@ class Dialer:
         self._candidates = CandidateTable(self._config.candidates_max)
         self._schedule = DialSchedule(
             env, self._config, self._candidates, self._rounds, is_linked=self._links.__contains__,
-            is_denied=self._is_denied, is_redundant=self._is_redundant, spread_ns=spread_ns,
+            is_denied=self._is_denied, is_redundant=self._is_redundant, delay_ns=delay_ns,
         )  # fmt: skip
 
     def _running_ms(self) -> int:

@@ -7,8 +7,8 @@ A hint is a report of the addresses at which a node may be reached. A candidate 
 neither the overlay nor a message needs a link to it. Its dial can therefore wait.
 
 One link is enough for a node to learn all members, and for them to learn of it. So such candidates from LAN discovery
-are dialed sparingly from both sides: a new node dials a few members at a time, and the members of a large mesh wait for
-a random time before they dial it. Most of these hints have become redundant when their turn comes.
+are dialed sparingly from both sides: a new node dials a few members at a time, and the members of a large mesh wait
+before they dial it. Most of these hints have become redundant when their turn comes.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class DialSchedule:
     def __init__(
         self, env: Env, config: DialerConfig, candidates: CandidateTable, rounds: DialRounds, *,
         is_linked: Callable[[NodeId | None], bool], is_denied: Callable[[NodeId | None], bool],
-        is_redundant: Callable[[Candidate], bool], spread_ns: Callable[[str, int], int],
+        is_redundant: Callable[[Candidate], bool], delay_ns: Callable[[str, int], tuple[int, int] | None],
     ) -> None:  # fmt: skip
         self._env = env
         self._config = config
@@ -50,7 +50,7 @@ class DialSchedule:
         self._is_redundant = is_redundant  # whether a candidate is not worth a dial at present
         self._is_closed = False
         self._defer_until = 0  # speculative dials before this time are deferred
-        self._spread_ns = spread_ns  # see ``Dialer``
+        self._delay_ns = delay_ns  # see ``Dialer``
         self._waiting: dict[Candidate, None] = {}  # discovered nodes that wait for the dials in progress, oldest first
         self._waiting_timer: Timer | None = None
 
@@ -94,11 +94,11 @@ class DialSchedule:
             return
         if candidate.is_speculative and self._is_redundant(candidate):
             return
-        if source in LIVE and candidate.is_speculative and (spread_ns := self._spread_ns(source, now)):
+        if source in LIVE and candidate.is_speculative and (delay_ns := self._delay_ns(source, now)):
             # A repeated hint draws no second time, or the earliest of many draws would count.
             earliest = max(now, candidate.ended_ns + round(self._config.hint_gap_s * SECOND))
-            if candidate.next_ns is None or candidate.next_ns > earliest + spread_ns:
-                self.start_at(candidate, earliest + self._rng.randrange(spread_ns), sooner=True)
+            if candidate.next_ns is None or candidate.next_ns > earliest + max(delay_ns):
+                self.start_at(candidate, earliest + self._rng.randint(*delay_ns), sooner=True)
         elif known is None or not known_addresses.issuperset(addresses):
             if (self._rounds.is_saturated or self._defer_until > now) and candidate.is_speculative:
                 self._defer_hints(candidate, now)
@@ -159,7 +159,7 @@ class DialSchedule:
         sources = [source for source in LIVE if source in candidate.sources]
         if not sources or not candidate.is_speculative or candidate.failures:
             return False
-        is_heard_by_many = any(self._spread_ns(source, self._env.mono()) for source in sources)
+        is_heard_by_many = any(self._delay_ns(source, self._env.mono()) for source in sources)
         return is_heard_by_many or bool(self._waiting) or self._has_enough_dials()
 
     def _has_enough_dials(self) -> bool:
