@@ -32,7 +32,7 @@ from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
 from mesh.extensions.agents.job_progress import JobProgress
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
-from mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
+from mesh.extensions.agents.provider_choice import LoadBalancer, Provider
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
@@ -41,6 +41,7 @@ from mesh.extensions.agents.wire import FULL, INVALID, RETRY_AFTER, SENT, Answer
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
 from mesh.transport.backoff import pause_after
+from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need
 
