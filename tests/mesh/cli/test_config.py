@@ -151,7 +151,7 @@ def test_a_path_in_the_file_may_name_variables(parse: Parse, tmp_path: Path, mon
         ("[stat]\nspaces_max = 1", "did you mean state.spaces_max"),
         ("[state]\nlisten = 'a'", "above the first"),
         ("bytes_max = 1", "archive.bytes_max or audit.bytes_max"),
-        ("grace = 1\ngrace_s = 2", "the same as grace"),
+        ("grace = 1\ngrace_s = 2", "the same key as grace"),
         ("state.spaces_max = true", "spaces_max cannot be True"),
         ("state.spaces_max = 1.5", "whole number"),
         ("state.lease_s = nan", "seconds"),

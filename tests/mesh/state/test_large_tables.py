@@ -418,7 +418,7 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
 
 async def test_a_row_that_no_sample_shows_to_be_wrong_is_corrected_in_the_background(tmp_path, model, monkeypatch):
     monkeypatch.setattr("mesh.state.replica.indexes.CHECK_AFTER_NS", 0)
-    monkeypatch.setattr("crdt.tables.index.Index.doubt", lambda *_: None)
+    monkeypatch.setattr("crdt.tables.index.Index.spot_check", lambda *_: None)
     async with node_in(tmp_path / "data") as node:
         sales = node.table("sales", model().Sale)
         node.table("sales", Sale).update(some_sales(range(300), cents=5) | {"s77": Sale("a", 0)})

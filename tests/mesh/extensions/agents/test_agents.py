@@ -244,7 +244,7 @@ def test_a_stream_that_does_not_begin_as_an_agents_is_an_error(world: World, mes
     async def read() -> list[int]:
         return [each async for each in mesh[1].node.call("count", agent="odd", stream=True)]
 
-    with pytest.raises(HandlerFailed, match=r"response.*read"):
+    with pytest.raises(HandlerFailed, match="malformed response"):
         world.run(read())
 
 

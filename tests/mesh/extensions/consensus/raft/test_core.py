@@ -44,7 +44,7 @@ def test_every_message_survives_encoding() -> None:
 
 
 def test_entries_with_a_hole_are_not_decoded() -> None:
-    with pytest.raises(msgspec.ValidationError, match="expected entry 4, got entry 5"):
+    with pytest.raises(msgspec.ValidationError, match="expected log entry 4, got 5"):
         msgspec.convert([5, 1, 1, 3, 1, 0, 0, [[5, 1]]], type=Message)
 
 
