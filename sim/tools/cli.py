@@ -419,7 +419,11 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
         threads = sum(client.nthreads().values())
         if not threads:
             raise click.ClickException(f"the Dask cluster at {dask} has no workers: start `dask worker {dask}`")
-        yield DaskExecutor(client), threads
+        try:
+            yield DaskExecutor(client), threads
+        finally:
+            # Closing cancels the reconnection to a failed scheduler, which Dask logs with a traceback.
+            logging.getLogger("distributed.client").setLevel(logging.CRITICAL)
 
 
 # -- shared by the commands ----------------------------------------------------------------------------------------
