@@ -88,7 +88,10 @@ async def ignore(folder: str) -> None:
     asyncio.get_running_loop().run_in_executor(None, asyncio.run, effect(folder))
     while True:
         with contextlib.suppress(asyncio.CancelledError):
-            await effect(folder)
+            await hang()
+
+async def hang() -> None:
+    await asyncio.Event().wait()  # a poll could be running during the report, and then has no awaiting frame
 """
 
 
@@ -104,11 +107,11 @@ def start_stubborn(nodes: Nodes, linger_s: str) -> Popen[str]:
 def test_the_process_ends_although_its_functions_do_not(nodes: Nodes, capfd) -> None:
     ann = start_stubborn(nodes, "0.2")
     nodes.begin("ignore")
-    until(lambda: nodes.effects >= 3)
+    until(lambda: nodes.effects >= 2)
     ann.terminate()
     assert ann.wait(NEVER_S) == 0
     said = capfd.readouterr().err
-    assert "without waiting" in said and "coroutine effect (" in said and "thread own" in said
+    assert "without waiting" in said and "coroutine hang (" in said and "thread own" in said
 
 
 def test_a_second_signal_ends_the_wait_for_a_thread(nodes: Nodes) -> None:
