@@ -157,7 +157,6 @@ class HyParView:
         "_evicted_by",
         "_expects_dials",
         "_goodbyes",
-        "_growing_until",
         "_has_outgrown",
         "_hub",
         "_is_connecting",
@@ -169,6 +168,7 @@ class HyParView:
         "_started",
         "_wanted",
         "_witnesses",
+        "growing_until",
         "is_busy",
         "is_full_mesh",
         "links",
@@ -199,7 +199,7 @@ class HyParView:
         self.is_full_mesh = config.full_members_max >= 1  # whether all members should be linked to each other
         self._has_outgrown = False  # whether the mesh was too large for that at the last ``settle``
         self.is_busy = False  # whether this node's event loop was late recently; the stack sets it
-        self._growing_until = 0
+        self.growing_until = 0  # in the future if a member has joined recently
         self._expects_dials = False  # whether ``GROWING_TARGET`` applies
 
         self.links: dict[NodeId, None] = {}  # the active view, the newest link last
@@ -398,7 +398,7 @@ class HyParView:
         if known is None:
             known = _Peer(state, addresses, alone_since=now, retry_at=now)
             self._peers[member] = known
-            self._growing_until = now + GROWING_NS
+            self.growing_until = now + GROWING_NS
         if state.is_present:
             self._absent.pop(member, None)
         else:
@@ -580,7 +580,7 @@ class HyParView:
         """
         # The nodes return to their full target in the order of their keys, or all would dial at the same moment.
         own_turn_ns = GROWING_NS * self.me[0] // 256
-        self._expects_dials = self.is_busy and now < self._growing_until + own_turn_ns
+        self._expects_dials = self.is_busy and now < self.growing_until + own_turn_ns
         first_ns = int(self._config.retry_first_s * SECOND)
         give_up_ns = int(self._config.give_up_s * SECOND)
         retry_min_s, _ = self._config.retry_s

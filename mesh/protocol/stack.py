@@ -164,7 +164,7 @@ class Stack:
         overlay = self.overlay
         if overlay.is_full_mesh or not overlay.links:
             return None
-        if not self.swim.is_busy(now):
+        if not self.swim.is_busy(now) or now >= overlay.growing_until:  # without joins, it is the app that is busy
             return DIAL_DELAY_NS, DIAL_DELAY_NS  # no jitter, or the first dial would be the node's only link
         # All members hear an announcement by mDNS, but only a sample handles a multicast query.
         hearers = overlay.size if source == "mdns" else min(overlay.size, RESPONDERS)

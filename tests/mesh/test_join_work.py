@@ -112,6 +112,14 @@ def test_a_busy_node_dials_its_whole_target_only_when_no_more_members_join():
     assert len(member.dialled()) == 5
 
 
+def test_a_busy_node_delays_its_dial_of_a_discovered_node_only_while_members_join():
+    member = Member(links=8, is_busy=True)
+    member.run_for(5)
+    assert max(member.stack.dial_delay_ns("mdns", member.env.mono())) > SECOND
+    member.run_for(6)
+    assert max(member.stack.dial_delay_ns("mdns", member.env.mono())) < SECOND
+
+
 @pytest.mark.parametrize("are_dials_accepted", [True, False])
 def test_a_member_of_a_small_mesh_is_not_suspected_while_it_accepts_a_dial(are_dials_accepted):
     member = Member(links=1, known=5, are_dials_accepted=are_dials_accepted)
@@ -265,11 +273,15 @@ def test_a_stream_of_new_nodes_gets_a_few_mdns_answers_a_second_from_a_large_mes
     assert all(answers[second] + answers[second + 1] for second in range(59))
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_a_large_mesh_behind_firewalls_gives_a_script_spare_links(seed):
+@pytest.mark.parametrize(("seed", "stall_s"), [(0, 0), (1, 0.3)])
+def test_a_large_mesh_behind_firewalls_gives_a_script_spare_links(seed, stall_s):
     with World(seed=seed) as world:
         members = world.spawn(18)
         members[0].node.register("price").set(5)
+        if stall_s:
+            world.run_for(10)
+            for member in members:
+                member.stutter(stall_s, every=1.3)
         world.run_for(3)
         world.firewall(members)
         (script,) = world.spawn(names=["script"], data=None)
