@@ -73,7 +73,7 @@ class Broker(ABC):
 
     A driver needs only the abstract methods. With the others, it gives routes what else its server knows.
 
-    Internal: ``acknowledge_confirmed``.
+    Internal: ``acknowledge_confirmed``, ``skips_backlog``.
     """
 
     is_durable: bool = True
@@ -82,6 +82,7 @@ class Broker(ABC):
     read_ahead_bytes: int = READ_AHEAD_BYTES
     returns_max: int | None = None
     can_reject: bool = False
+    skips_backlog: bool = False  # ``start=newest``, until the driver has skipped the backlog or found none
 
     @abstractmethod
     async def __aenter__(self) -> Self:

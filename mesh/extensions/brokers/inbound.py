@@ -61,10 +61,14 @@ class Inbound(Flow):
         return [self._join, self._stay_subscribed]
 
     async def _stay_subscribed(self) -> None:
+        previous: Broker | None = None
         while not self.stopping.is_set():
             was_subscribed = False
             with suppress(AdapterError):  # the supervisor has reported it, and pauses before it connects again
                 async with self.broker.use(None) as broker:
+                    if broker.skips_backlog and previous is not None:  # a route skips once, not at each connection
+                        broker.skips_backlog = previous.skips_backlog
+                    previous = broker
                     await _in_time(broker.prepare_receiver(self.target.body_bytes_max, self._bookmarks.open))
                     await _in_time(broker.subscribe(self.window, self._group))
                     was_subscribed = True
@@ -82,10 +86,8 @@ class Inbound(Flow):
         try:
             await self._session.run()
         except MemoryError:
-            raise AdapterError(
-                "this process has too little memory for the next messages",
-                "Give the process more memory, lower read_ahead= in the URL, or remove the largest message",
-            ) from None
+            remedy = "Give the process more memory, lower read_ahead= in the URL, or remove the largest message"
+            raise AdapterError("this process has too little memory for the next messages", remedy) from None
         finally:
             self._session = None
             self.waiting_for = ""

@@ -85,7 +85,7 @@ class KafkaBroker(Broker):
     def __init__(self, url: Url) -> None:
         url.check_options("group", "session", "mechanism", "compression", "bytes_max", "start", "read_ahead")
         self.read_ahead_bytes = read_ahead_of(url)
-        self._starts_at_newest = url.choice("start", ("oldest", "newest"), "oldest") == "newest"
+        self.skips_backlog = url.choice("start", ("oldest", "newest"), "oldest") == "newest"
         self._url = url
         self._topic = url.path
         self._servers = ",".join(join_address(*each) for each in url.addresses(9092))
@@ -140,11 +140,8 @@ class KafkaBroker(Broker):
         # next batch must wait, or it would overtake them.
         for batch in _batches(records, min(self._bytes_max, BATCH_BYTES_MAX)):
             reasons = await self._deliver(batch)
-            if len(reasons) > 1:
-                for at in sorted(reasons):
-                    refused |= await self._deliver({at: records[at]})
-            else:
-                refused |= reasons
+            for at in sorted(reasons):
+                refused |= reasons if len(reasons) == 1 else await self._deliver({at: records[at]})
         if refused:
             raise RecordsRefused(refused)
 
@@ -161,11 +158,11 @@ class KafkaBroker(Broker):
         await self._worker.run(self._replace_client, Consumer, CONSUMER | settings)
         await self._check_topic()
         await self._check_coordinator()
-        if self._starts_at_newest:
+        if self.skips_backlog:
             await self._worker.run(self._skip_if_new, (await self._metadata()).topics[self._topic].partitions)
-        await self._worker.run(
-            self._client.subscribe, [self._topic], on_assign=self._on_assign, on_revoke=self._on_revoke
-        )
+            self.skips_backlog = bool(self._start)  # a start that is not committed would end with this connection
+        callbacks = {"on_assign": self._on_assign, "on_revoke": self._on_revoke}
+        await self._worker.run(self._client.subscribe, [self._topic], **callbacks)
 
     async def receive(self, limit: int) -> Sequence[Record]:
         now = asyncio.get_running_loop().time()
@@ -221,7 +218,7 @@ class KafkaBroker(Broker):
         pauses_s = deque(creation_pauses_s)
         while error := (await self._metadata()).topics[self._topic].error:
             if not pauses_s or error.code() not in NOT_CREATED:
-                raise self._topic_error(error)
+                raise self._note_topic_error(error)
             await asyncio.sleep(pauses_s.popleft())
 
     async def _check_coordinator(self) -> None:
@@ -237,7 +234,9 @@ class KafkaBroker(Broker):
         remedy = f"{self._listeners_remedy}, and that there are enough for offsets.topic.replication.factor"
         raise AdapterError(f"the coordinator of the group {self._group!r} does not respond", remedy)
 
-    def _topic_error(self, error: Any) -> AdapterError:
+    def _note_topic_error(self, error: Any) -> AdapterError:
+        if error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
+            self.skips_backlog = False  # all records of a topic that is created later are new
         reason = f"the topic {self._topic!r} cannot be used: {error.str()}"
         return AdapterError(reason, "Create it, and give the user access to it")
 
@@ -449,15 +448,13 @@ class KafkaBroker(Broker):
         if self._assigned and error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
             # The client would keep its positions for a new topic of this name, and skip the first records.
             self._on_revoke()
-            self._failure = self._topic_error(error)
+            self._failure = self._note_topic_error(error)
 
     def _on_commit(self, error: Any, partitions: Sequence[Any]) -> None:
         for each in filter(None, (error, *(each.error for each in partitions))):
             if each.code() not in REBALANCING:
-                self._failure = AdapterError(
-                    f"the offsets of the group {self._group!r} cannot be committed: {each.str()}",
-                    "Check that the brokers run, and that the user may read this group",
-                )
+                reason = f"the offsets of the group {self._group!r} cannot be committed: {each.str()}"
+                self._failure = AdapterError(reason, "Check that the brokers run, and that the user may read the group")
 
 
 def security_settings(url: Url, mechanism: str) -> dict[str, str]:

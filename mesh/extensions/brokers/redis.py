@@ -131,7 +131,7 @@ class RedisStream(_Redis):
         super().__init__(url)
         url.check_options("stream", "group", "maxlen", "start", "read_ahead", *OPTIONS)
         self.read_ahead_bytes = read_ahead_of(url)
-        self._start = "$" if url.choice("start", ("oldest", "newest"), "oldest") == "newest" else "0"
+        self.skips_backlog = url.choice("start", ("oldest", "newest"), "oldest") == "newest"
         self._body_bytes_max = 0  # no limit
         self._stream = url.options["stream"]
         self._trim = ("MAXLEN", "~", maxlen) if (maxlen := url.integer("maxlen", 0, least=1)) else ()
@@ -171,8 +171,8 @@ class RedisStream(_Redis):
 
     async def _prepare(self) -> None:
         unique = await self._unique()
-        found = await self._run(self._script(redis_scripts.PREPARE, unique, self._start))
-        self._start = "0"  # in a stream that is created again, all entries are new
+        found = await self._run(self._script(redis_scripts.PREPARE, unique, "$" if self.skips_backlog else "0"))
+        self.skips_backlog = False  # in a stream that is created again, all entries are new
         self._prefix = f"redis/{found.decode(errors='replace')}/"
 
     def _script(self, text: str, *arguments: str | int) -> Sequence[Any]:

@@ -131,10 +131,12 @@ async def test_records_larger_than_the_read_ahead_arrive_with_any_compression(br
     assert [*map(len, received)] == [3_000_000] * len(compressions)
 
 
-async def test_a_route_reads_all_of_a_recreated_topic_and_of_an_added_partition(broker: ApacheKafka) -> None:
+@pytest.mark.parametrize("start", ["oldest", "newest"])
+async def test_a_route_reads_all_of_a_late_recreated_or_extended_topic(broker: ApacheKafka, start: str) -> None:
     from confluent_kafka import Producer
     from confluent_kafka.admin import NewPartitions
 
+    topic = f"changing-{start}"
     agent = Agent("ledger")
     handled: list[int] = []
 
@@ -144,7 +146,7 @@ async def test_a_route_reads_all_of_a_recreated_topic_and_of_an_added_partition(
 
     async def forward(numbers: range, partition: int) -> None:
         async def has_partition() -> bool:
-            return partition in producer.list_topics("changing").topics["changing"].partitions
+            return partition in producer.list_topics(topic).topics[topic].partitions
 
         async def is_finished() -> bool:
             return numbers[-1] in handled and await plain.unacknowledged() == 0
@@ -152,24 +154,26 @@ async def test_a_route_reads_all_of_a_recreated_topic_and_of_an_added_partition(
         producer = Producer({"bootstrap.servers": broker.admin_address, "enable.idempotence": True})
         await until(has_partition)
         for number in numbers:
-            producer.produce("changing", str(number), partition=partition)
-        await asyncio.to_thread(producer.flush)
-        async with PlainKafka(broker.admin_address, "changing") as plain:
+            producer.produce(topic, str(number), partition=partition)
+        producer.flush()  # it blocks the loop, so the records are there before the route reconnects
+        async with PlainKafka(broker.admin_address, topic) as plain:
             await until(is_finished)
         assert [*dict.fromkeys(handled)] == [*range(numbers.stop)]
 
     async def is_blocked() -> bool:
         return "cannot be used" in route.problem
 
-    broker.create_topic("changing", 1)
-    async with new_node("worker") as node, node.bridge(url_of(broker, "changing"), "call:record") as route:
+    async with new_node("worker") as node:
         node.add(agent)
-        await forward(range(3), 0)
-        await asyncio.wrap_future(broker.admin.delete_topics(["changing"])["changing"])
+        route = node.bridge(url_of(broker, topic, start=start), "call:record")
         await until(is_blocked)
-        broker.create_topic("changing", 1)
+        broker.create_topic(topic, 1)
+        await forward(range(3), 0)
+        await asyncio.wrap_future(broker.admin.delete_topics([topic])[topic])
+        await until(is_blocked)
+        broker.create_topic(topic, 1)
         await forward(range(3, 10), 0)
-        await asyncio.wrap_future(broker.admin.create_partitions([NewPartitions("changing", 2)])["changing"])
+        await asyncio.wrap_future(broker.admin.create_partitions([NewPartitions(topic, 2)])[topic])
         await forward(range(10, 12), 1)
 
 
