@@ -140,8 +140,11 @@ class KafkaBroker(Broker):
         # next batch must wait, or it would overtake them.
         for batch in _batches(records, min(self._bytes_max, BATCH_BYTES_MAX)):
             reasons = await self._deliver(batch)
-            for at in sorted(reasons):
-                refused |= reasons if len(reasons) == 1 else await self._deliver({at: records[at]})
+            if len(reasons) > 1:
+                for at in sorted(reasons):
+                    refused |= await self._deliver({at: records[at]})
+            else:
+                refused |= reasons
         if refused:
             raise RecordsRefused(refused)
 
