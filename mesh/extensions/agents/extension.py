@@ -58,7 +58,9 @@ class AgentsExtension(Extension):
 
     def _unlist_stale_agents(self) -> None:
         """Unlist the agents that a crash has left in the directory. After a restore, only others have that record."""
-        self._stale_check, me, spaces = None, str(self.context.id), directory_spaces(self.context)
+        self._stale_check = None
+        me = str(self.context.id)
+        spaces = directory_spaces(self.context)
         if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
             self.host.publish()
 
