@@ -1,7 +1,9 @@
-# What .ci/run and .ci/full share.
+# What .ci/run, .ci/full and .ci/stage share.
 cd "$(dirname "$0")/.."
 export CI=true
 exec </dev/null
+
+SKIPPED=77 # the exit status of a stage that cannot run on this machine
 
 step() {
     echo "== $1"
@@ -22,4 +24,25 @@ bare() {
         esac
     done
     env -i CI=true "$@"
+}
+
+make_work_folder() {
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    trap 'exit 143' INT TERM
+    chmod o+x "$work" # servers run as other users
+}
+
+# The Makefile prefers uv, which installs in seconds, and can choose the lowest versions.
+use_uv() {
+    if ! .venv-uv/bin/uv --version >/dev/null 2>&1; then
+        python3.11 -m venv --clear .venv-uv
+        .venv-uv/bin/pip install --quiet --disable-pip-version-check uv
+    fi
+    PATH="$PATH:$PWD/.venv-uv/bin"
+}
+
+use_simulated_servers() { # FOLDER; the programs behind Postgres() and Redis()
+    .ci/install-services "$1/servers" redis postgres
+    PATH="$1/servers/bin:$PATH"
 }

@@ -11,10 +11,10 @@ from pathlib import Path
 
 # Patterns of test ids, each with the reason why no stage can run those tests.
 EXCUSED = {
-    "tests/vm/*": "emulation is too slow for this run; `make test-vm` runs them",
     "*/test_registry_drivers.py::*Dnsmasq]": "nodes only read DNS, so the tests that write do not apply",
     "*/test_registry_drivers.py::*None*": "real nodes need a server; simulated ones use the registry in memory",
     "*::test_histories_of_etcd_get_their_published_verdicts*": "the histories are Porcupine's, and are not shipped",
+    "*/test_beside_others.py::test_a_whole_session*": "the editing traces are not shipped; see GOSSAMER_TRACES",
 }
 
 
@@ -64,7 +64,7 @@ def main(path):
         print(f"excused: {test}: {excuse}" if excuse else f"NEVER RUN: {test}: {reason}")
         unexcused += excuse is None
     if unexcused:
-        print(f"skipped in every stage: {unexcused}. Add a stage to .ci/full, or give the reason in tests/skips.py")
+        print(f"skipped in every stage: {unexcused}. Add a stage to .ci/stage, or give the reason in tests/skips.py")
     return 1 if unexcused else 0
 
 
