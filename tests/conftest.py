@@ -109,7 +109,8 @@ def _open_worlds() -> int:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--small-blocks", action="store_true", help="run every test with the fixture `small_blocks`")
-    parser.addoption("--tier", choices=("fast", "rest"), help="run the tests of `make test`, or all others")
+    parser.addoption("--tier", choices=tiers.TIERS, help="run one tier of tests/tiers.py")
+    parser.addoption("--shard", metavar="K/N", help="run the Kth of N equal parts of the selected tests")
     parser.addoption("--record-tiers", action="store_true", help="write tests/heavy.txt from the times of this run")
     parser.addoption("--outcomes", default=os.environ.get("GOSSAMER_OUTCOMES"), help="a file for tests/skips.py")
 
@@ -117,6 +118,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--tier"):
         config.pluginmanager.register(tiers.Tier(config.getoption("--tier")))
+    if config.getoption("--shard"):
+        config.pluginmanager.register(tiers.Shard(config.getoption("--shard")))
     if config.getoption("--record-tiers") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(tiers.Recorder())
     if config.getoption("--outcomes") and not hasattr(config, "workerinput"):

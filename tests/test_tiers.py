@@ -1,4 +1,4 @@
-"""`make test` and the rest of the gate run each test exactly once, and `make test` has every feature."""
+"""The tiers, and the shards of a run, have each test exactly once, and `make test` has every feature."""
 
 import re
 import tomllib
@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.tiers import ESSENTIAL, NEVER_FAST, Tier, choose_heavy
+from tests.tiers import ESSENTIAL, INTEGRATIONS, NEVER_FAST, TIERS, Shard, Tier, choose_heavy, function_of
 
 ROOT = Path(__file__).parent.parent
 
@@ -22,18 +22,27 @@ def functions_in(folder):
 
 
 def selected(tier, names):
-    items = [SimpleNamespace(nodeid=name) for name in names]
-    Tier(tier).pytest_collection_modifyitems(items)
+    plugin = Tier(tier)
+    items = [SimpleNamespace(nodeid=name) for name in names if plugin.may_have_tests(name.partition("::")[0])]
+    plugin.pytest_collection_modifyitems(items)
     return [item.nodeid for item in items]
 
 
 def test_the_tiers_divide_all_tests_and_the_fast_one_has_each_feature():
     names = functions_in(ROOT / "tests")
+    names += [case for case in ESSENTIAL if function_of(case) in names]
     fast = selected("fast", names)
-    assert sorted(fast + selected("rest", names)) == sorted(names)
+    assert sorted(name for tier in TIERS for name in selected(tier, names)) == sorted(names)
     features = {found[0] for name in names if (found := re.match(r"tests/mesh/(extensions/)?\w+/", name))}
     assert [start for start in (*features, *ESSENTIAL) if not any(name.startswith(start) for name in fast)] == []
-    assert [path for path in NEVER_FAST if not (ROOT / path).exists()] == []
+    assert [path for path in NEVER_FAST + INTEGRATIONS if not (ROOT / path).exists()] == []
+
+
+def test_the_shards_divide_all_tests():
+    shards = [list(range(7)) for _ in range(3)]
+    for number, items in enumerate(shards, 1):
+        Shard(f"{number}/3").pytest_collection_modifyitems(items)
+    assert shards == [[0, 3, 6], [1, 4], [2, 5]]
 
 
 def test_slow_and_skipped_tests_are_heavy_but_a_file_keeps_its_cheapest():

@@ -1,7 +1,11 @@
-"""Divides the tests between `make test` (``--tier fast``) and the rest of the gate (``--tier rest``).
+"""Divides the tests into tiers (``--tier``), and long runs into shards (``--shard``).
 
-``heavy.txt`` lists the rest, and `make durations` writes it from the times of one run. A test that it does not list is
-fast, so a stale list costs time, but loses no test.
+    fast          `make test`
+    rest          the other tests of the gate
+    integrations  the heavy tests of integrations, which are a stage of `.ci/full`
+
+``heavy.txt`` lists the tests that are not fast, and `make durations` writes it from the times of one run. A test that
+it does not list is fast, so a stale list costs time, but loses no test.
 """
 
 from collections import defaultdict
@@ -9,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+TIERS = ("fast", "rest", "integrations")
 HEAVY = Path(__file__).with_name("heavy.txt")
 CASE_MAX_S = 0.1  # a test is fast if its cases take less on average,
 FILE_SHARE_S = 0.3  # and so are the cheapest tests of each file, up to this time
@@ -22,6 +27,19 @@ ESSENTIAL = (
     "tests/mesh/extensions/tasks/test_sagas.py::test_each_order_is_complete_or_fully_undone",
     "tests/mesh/protocol/test_laws.py::",
     "tests/sim/test_scenarios.py::test_chaos_holds",
+    # Each of these cases fails if the bug above it is planted.
+    # A resumed mirror forgets the ids that were written.
+    "tests/mesh/state/test_sql_properties.py::test_a_mirror_that_a_kill_has_left",
+    # A row reports a wrong last sequence number.
+    "tests/crdt/test_rows.py::test_rows_equal_single_writes[0]",
+    # Compaction needs any log to be stable, instead of all.
+    "tests/mesh/state/test_large_tables.py::test_tables_hold_under_chaos[1]",
+    # Undos do not wait for grandchildren.
+    "tests/mesh/extensions/tasks/test_undo.py::test_an_undo_waits_for_a_thread_but_the_caller_does_not[2-cancel]",
+    # A pull replaces a file without checking it again.
+    "tests/mesh/extensions/folders/test_folders.py::test_a_file_that_is_edited_during_the_transfer_stays",
+    # A server ignores the seed. The test is skipped where Redis is not installed.
+    "tests/sim/servers/test_seeds.py::test_random_replies_of_redis_follow_the_seed",
 )
 
 # These need packages that `make test` does not install, or root, or they share a fixture that takes seconds.
@@ -36,11 +54,32 @@ NEVER_FAST = (
     "tests/test_frozen.py",
     "tests/test_house.py",
     "tests/test_packages.py",
+    "tests/test_stages.py",
     "tests/test_web_apps.py",
     "tests/test_web_tables.py",
     "tests/vm/",
     "tests/windows/",
     "tests/wine/",
+)
+
+# These connect gossamer to other software. The gate runs only their fast tests.
+INTEGRATIONS = (
+    "tests/browser/",
+    "tests/crdt/test_beside_others.py",
+    "tests/deploy/",
+    "tests/lan/",
+    "tests/mesh/extensions/a2a/",
+    "tests/mesh/extensions/archive/",
+    "tests/mesh/extensions/brokers/",
+    "tests/mesh/extensions/gateway/",
+    "tests/mesh/extensions/mcp/",
+    "tests/mesh/extensions/observe/",
+    "tests/mesh/extensions/registries/",
+    "tests/mesh/extensions/yjs/",
+    "tests/sim/libraries/",
+    "tests/test_frozen.py",
+    "tests/test_web_apps.py",
+    "tests/test_web_tables.py",
 )
 
 
@@ -61,7 +100,7 @@ def choose_heavy(durations, skipped):
         for function, cases in sorted(functions.items(), key=lambda pair: sum(pair[1])):
             spent_s += sum(cases)
             is_cheap = sum(cases) / len(cases) < CASE_MAX_S or spent_s < FILE_SHARE_S
-            if not function.startswith(ESSENTIAL) and (function in skipped or not is_cheap):
+            if function in skipped or not is_cheap:
                 found.append(function)
         heavy += [file] if len(found) == len(functions) else found
     return sorted(heavy)
@@ -71,7 +110,7 @@ class Tier:
     """The plugin that selects one tier."""
 
     def __init__(self, name):
-        self.is_fast = name == "fast"
+        self.name = name
         self.heavy = set(HEAVY.read_text(encoding="utf-8").splitlines())
 
     def is_heavy(self, node_id):
@@ -79,12 +118,36 @@ class Tier:
             [node_id.partition("::")[0], function_of(node_id)]
         )
 
+    def tier_of(self, node_id):
+        if node_id.startswith(ESSENTIAL) or not self.is_heavy(node_id):
+            return "fast"
+        return "integrations" if node_id.startswith(INTEGRATIONS) else "rest"
+
+    def may_have_tests(self, file):
+        if self.name == "fast":
+            return not self.is_heavy(file) or any(test.startswith(file) for test in ESSENTIAL)
+        return file.startswith(INTEGRATIONS) == (self.name == "integrations")
+
     def pytest_ignore_collect(self, collection_path, config):
-        # None leaves the decision to the other plugins.
-        return (self.is_fast and self.is_heavy(collection_path.relative_to(config.rootpath).as_posix())) or None
+        if collection_path.is_dir() or self.may_have_tests(collection_path.relative_to(config.rootpath).as_posix()):
+            return None  # which leaves the decision to the other plugins
+        return True
 
     def pytest_collection_modifyitems(self, items):
-        items[:] = [item for item in items if self.is_heavy(item.nodeid) != self.is_fast]
+        items[:] = [item for item in items if self.tier_of(item.nodeid) == self.name]
+
+
+class Shard:
+    """The plugin that selects every Nth test, so that the seeds of a costly property spread over all shards."""
+
+    def __init__(self, text):
+        self.number, self.count = map(int, text.split("/"))
+        if not 1 <= self.number <= self.count:
+            raise pytest.UsageError(f"--shard K/N needs 1 <= K <= N, got {text}")
+
+    @pytest.hookimpl(trylast=True)  # after the selection by markers
+    def pytest_collection_modifyitems(self, items):
+        items[:] = items[self.number - 1 :: self.count]
 
 
 class Recorder:

@@ -19,6 +19,11 @@ _PRESENT = {
 MISSING = ", ".join(name for name, is_present in _PRESENT.items() if not is_present)
 
 
+def needs(*names):
+    missing = ", ".join(name for name in names if not _PRESENT[name])
+    return pytest.mark.skipif(bool(missing), reason=f"real servers in the simulator need {missing}")
+
+
 def require_servers():
     if MISSING:
         pytest.skip(f"real servers in the simulator need {MISSING}", allow_module_level=True)

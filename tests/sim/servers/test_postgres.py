@@ -311,22 +311,6 @@ def test_an_error_survives_the_end_of_its_connection(world, postgres, driver):
     run(world, main)
 
 
-def test_generated_uuids_follow_the_seed():
-    functions = ["gen_random_uuid()", "uuid_generate_v4()", "uuid_generate_v1()", "uuid_generate_v1mc()"]
-
-    def generate(seed):
-        with World(seed) as world:
-            world.host("db", postgres := Postgres(setup='CREATE EXTENSION "uuid-ossp"'))
-            return postgres.query(f"SELECT {', '.join(functions)} FROM generate_series(1, 100)")
-
-    rows = generate(1)
-    assert rows == generate(1)
-    assert len({value for row in rows + generate(2) for value in row}) == 800
-    assert {tuple(value.version for value in row) for row in rows} == {(4, 4, 1, 1)}
-    since_epoch = datetime(2026, 1, 1, tzinfo=UTC) - datetime(1582, 10, 15, tzinfo=UTC)
-    assert rows[0][2].time / 1e7 == pytest.approx(since_epoch.total_seconds(), abs=1)
-
-
 def test_each_session_has_its_own_keepalive(world, postgres):
     postgres.query("CREATE USER ann; ALTER USER ann SET tcp_keepalives_idle = 300")
     postgres.query("ALTER DATABASE postgres SET tcp_keepalives_interval = 1")

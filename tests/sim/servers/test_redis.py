@@ -76,16 +76,6 @@ def test_the_append_only_file_survives_until_a_wipe(end, is_durable):
         assert cache.query("DBSIZE") == 0
 
 
-def test_random_replies_follow_the_seed():
-    def replies(seed):
-        with World(seed) as world:
-            world.host("cache", cache := Redis())
-            cache.query("SADD", "set", *(f"member {number}" for number in range(200)))
-            return cache.query("SMEMBERS", "set"), cache.query("SPOP", "set", 5)
-
-    assert replies(1) == replies(1) != replies(2)
-
-
 def test_mistakes_are_explained():
     cache = Redis()
     with World() as world:
