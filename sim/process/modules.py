@@ -253,6 +253,15 @@ def _change_variable(scheduler: Scheduler, original: Function, name: str | bytes
         original(name, *value)
 
 
+@stand_in(os, "_clearenv")
+def _clear_variables(scheduler: Scheduler, original: Function) -> None:
+    """From Python 3.15 on, ``os.environ.clear()`` calls this instead of ``unsetenv`` for each variable."""
+    if own_globals(scheduler) is None:
+        original()
+    else:
+        os.unsetenv("TZ")
+
+
 @stand_in(vars(importlib)["_bootstrap"], "_load_unlocked")
 def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     """Import libraries outside of the simulation. That happens only once, so it would make the first run differ."""

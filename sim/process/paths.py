@@ -143,7 +143,7 @@ def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:
 # -- calls that change no name and no content --------------------------------------------------------------------------
 
 
-@stand_in(os, "stat", "lstat", "access", "readlink", "statvfs", "pathconf", "mkfifo", "getxattr", "listxattr")
+@stand_in(os, "stat", "statx", "lstat", "access", "readlink", "statvfs", "pathconf", "mkfifo", "getxattr", "listxattr")
 @stand_in(os, "chmod", "lchmod", "chown", "lchown", "chflags", "utime", "setxattr", "removexattr")
 def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
     if files_with_disk(scheduler) is None:
