@@ -14,11 +14,11 @@ WINDOWS := .venv-windows
 VM := .venv-vm
 PREVIOUS_COMMIT := 2df2211
 PREVIOUS := .venv-$(PREVIOUS_COMMIT)
-PYTHON ?= $(shell for p in python3.14 python3.13 python3.12 python3.11 python3 python; do \
-            $$p -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null \
+PYTHON ?= $(shell for p in python3.15 python3.14 python3.13 python3.12 python3.11 python3 python; do \
+            $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
             && { echo $$p; break; }; done)
 
-SUPPORTED := >=3.11,<3.15
+SUPPORTED := >=3.11
 
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE

@@ -26,6 +26,7 @@ from mesh.trust.admin_key import AdminKey
 from mesh.trust.statements import Access, Grant, Kind, Privacy, Role
 from sim.base.errors import SimError
 from sim.base.plan import Plan
+from sim.base.python_version import warn_of_unknown_python
 from sim.base.seed import Seed
 from sim.base.trace import Trace
 from sim.host import Host
@@ -133,6 +134,7 @@ class World(TimeControl, Trouble, Generic[P]):
         disks: bool = False,
         isolated: bool = False,
     ) -> None:
+        warn_of_unknown_python()
         TimeControl.__init__(self)
         Trouble.__init__(self)
         self.seed = Seed(seed)
