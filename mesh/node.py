@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import builtins
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from datetime import datetime, timedelta
 from os import PathLike
@@ -356,7 +356,7 @@ class Node(CoreNode, Work):
     def map(
         self, key: str, items: Iterable[Any], *, batch: int | None = None, timeout: float | None = CALL_S,
         retries: int = 3, namespace: str = "default", progress: Callable[[int, int], object] | None = None,
-    ) -> Awaitable[builtins.list[Any]]: ...  # fmt: skip
+    ) -> Coroutine[Any, Any, builtins.list[Any]]: ...  # fmt: skip
 
     def map(
         self, key: str, items: Iterable[Any] | None = None, *, batch: int | None = None,

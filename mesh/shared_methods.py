@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -62,7 +62,7 @@ class Work:
         stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
         namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
         returns: None = None,
-    ) -> Awaitable[Any]: ...  # fmt: skip
+    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
 
     @overload
     def call(
@@ -71,7 +71,7 @@ class Work:
         stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
         namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
         returns: type[T],
-    ) -> Awaitable[T]: ...  # fmt: skip
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def call(
@@ -80,7 +80,15 @@ class Work:
         stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
         namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
         returns: Any,
-    ) -> Awaitable[Any]: ...  # fmt: skip
+    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
+        retries: int | None = None,
+        stream: Literal[True], version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: type[T],
+    ) -> Answers[T]: ...  # fmt: skip
 
     @overload
     def call(

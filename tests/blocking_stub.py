@@ -54,6 +54,7 @@ IMPORTS = {
 }
 RENAMED = {"__aiter__": "__iter__", "__anext__": "__next__", "__aenter__": "__enter__", "__aexit__": "__exit__"}
 LEFT_OUT = {"__init__", "__init_subclass__", "__del__", "__await__", "__repr__", "__hash__", "__eq__"}
+COLLECTIONS = (abc.Mapping, abc.MutableMapping, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
 ASYNC = {  # and what the blocking form returns instead
     abc.AsyncIterator: "Iterator",
     abc.AsyncGenerator: "_Generator",
@@ -299,18 +300,31 @@ def class_body(imports: Imports, cls: type) -> Iterator[str]:
         yield from RUN.strip().splitlines()
 
 
+def base_classes(imports: Imports, cls: type) -> Iterator[str]:
+    """The bases that a type checker must see by name. It recognizes protocols, such as ``Iterator``, by itself."""
+
+    def name_of(argument: Any, user: type) -> str:
+        return Signatures(imports, cls, user.__module__).unchanged(expression(argument.__name__))
+
+    yield from (f"Blocking{base.__name__}" for base in cls.__bases__ if base in loop_bound_classes())
+    for ancestor in cls.__mro__:
+        for base in vars(ancestor).get("__orig_bases__", ()):
+            if typing.get_origin(base) in COLLECTIONS:
+                arguments = ", ".join(name_of(argument, ancestor) for argument in typing.get_args(base))
+                yield f"{name_of(base, ancestor)}[{arguments}]"
+    if typing.Generic in cls.__bases__:
+        yield f"Generic[{', '.join(name_of(variable, cls) for variable in cls.__parameters__)}]"
+
+
 def stub() -> str:
     """The text of the stub, not formatted."""
     imports, lines, classes = Imports(), [], [*loop_bound_classes(), *CONTEXTS]
     for cls in classes:
         if cls.__name__ not in listed("gossamer") or getattr(gossamer, cls.__name__) is not cls:
             raise TypeError(f"export {cls} from gossamer under its own name")
-        signatures = Signatures(imports, cls, cls.__module__)
-        own = cls.__parameters__ if typing.Generic in cls.__bases__ else ()
-        variables = [signatures.unchanged(expression(each.__name__)) for each in own]
-        bases = f"(Generic[{', '.join(variables)}])" if variables else ""
+        bases = ", ".join(base_classes(imports, cls))
         lines += [
-            f"class Blocking{cls.__name__}{bases}:",
+            f"class Blocking{cls.__name__}({bases}):",
             *(f"    {each}".rstrip() for each in class_body(imports, cls)),
         ]
     public = f"__all__ = {sorted(f'Blocking{each.__name__}' for each in classes)}"

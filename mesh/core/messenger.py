@@ -11,7 +11,7 @@ from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
 from math import inf, isnan
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
@@ -41,10 +41,7 @@ ACK_S = 10.0  # the default time limit of ``send(ack=True)``, as for a request
 
 MessageHandlerT = TypeVar("MessageHandlerT", bound=MessageHandler)
 RequestHandlerT = TypeVar("RequestHandlerT", bound=RequestHandler)
-if TYPE_CHECKING:
-    import typing_extensions
-
-    Answer = typing_extensions.TypeVar("Answer", default=Any)  # ``Any`` without ``returns=``
+T = TypeVar("T")
 
 
 class Messenger:
@@ -233,9 +230,17 @@ class Messenger:
         loss = f"the durable messages that wait for {to} are deleted ({count})"
         return Danger("letters.discarded", {"name": to, "count": count}, [loss]) if count else None
 
+    @overload
     def stream(
-        self, to: NodeId | str, name: str, body: Any = None, *, returns: type[Answer] | None = None, cause: Cause = None
-    ) -> AsyncGenerator[Answer, None]:
+        self, to: NodeId | str, name: str, body: Any = None, *, returns: type[T], cause: Cause = None
+    ) -> AsyncGenerator[T, None]: ...
+    @overload
+    def stream(
+        self, to: NodeId | str, name: str, body: Any = None, *, returns: Any = None, cause: Cause = None
+    ) -> AsyncGenerator[Any, None]: ...
+    def stream(
+        self, to: NodeId | str, name: str, body: Any = None, *, returns: Any = None, cause: Cause = None
+    ) -> AsyncGenerator[Any, None]:
         """The values that the async generator ``name`` on one node yields, in order. It runs only as fast as you read.
 
         Ending the iteration early closes the generator. Raises what ``request`` raises, except timeouts. ``body`` may
@@ -257,11 +262,11 @@ class Messenger:
 
         raw = b"" if isinstance(body, AsyncIterable) else encode_body(body)
 
-        def read(peer: NodeId) -> AsyncGenerator[Answer, None]:
+        def read(peer: NodeId) -> AsyncGenerator[Any, None]:
             take = None if returns is None else partial(answer_as, returns, peer=peer, name=name)
             return runtime.delivery.streams.read(peer, name, raw, partial(begin, peer), take)
 
-        async def read_once_joined() -> AsyncGenerator[Answer, None]:
+        async def read_once_joined() -> AsyncGenerator[Any, None]:
             peer = await self._resolve_once_joined(runtime, to, JOIN_S)
             async with contextlib.aclosing(read(peer)) as items:
                 async for item in items:
@@ -274,18 +279,44 @@ class Messenger:
                 raise
             return read_once_joined()
 
+    @overload
     async def request(
         self,
         to: NodeId | str,
         name: str,
         body: Any = None,
         *,
-        returns: type[Answer] | None = None,
+        returns: type[T],
         timeout: float | timedelta | None = 10.0,
         priority: Priority = "normal",
         key: str = "",
         cause: Cause = None,
-    ) -> Answer:
+    ) -> T: ...
+    @overload
+    async def request(
+        self,
+        to: NodeId | str,
+        name: str,
+        body: Any = None,
+        *,
+        returns: Any = None,
+        timeout: float | timedelta | None = 10.0,
+        priority: Priority = "normal",
+        key: str = "",
+        cause: Cause = None,
+    ) -> Any: ...
+    async def request(
+        self,
+        to: NodeId | str,
+        name: str,
+        body: Any = None,
+        *,
+        returns: Any = None,
+        timeout: float | timedelta | None = 10.0,
+        priority: Priority = "normal",
+        key: str = "",
+        cause: Cause = None,
+    ) -> Any:
         """Call the handler ``name`` on one node, and return its answer. Raises what ``send`` raises, and
         ``AnswerLost``, ``RequestTimeout``, ``NoHandler``, ``BodyInvalid``, ``HandlerFailed`` or ``Busy``; each shows
         whether the handler may have run.
@@ -324,6 +355,10 @@ class Messenger:
                 answer = await runtime.delivery.direct.request(peer, name, encode_body(body), about, timeout, priority)
             return answer if returns is None else answer_as(returns, answer, peer, name)
 
+    @overload
+    def subscribe(self, pattern: str, *, returns: type[T]) -> Subscription[T]: ...
+    @overload
+    def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription: ...
     def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:
         """``async with node.subscribe("orders.*.new") as messages:``, then ``async for message in messages``.
 
@@ -388,6 +423,10 @@ class Messenger:
         """Replaces ``publish_many`` on a blocking node (see ``blocking.py``), and runs in the caller's thread."""
         do(self.publish_many, topic, list_of_bodies(bodies), **options)
 
+    @overload
+    def group(self, name: str, *, returns: type[T]) -> Group[T]: ...
+    @overload
+    def group(self, name: str, *, returns: Any = None) -> Group: ...
     def group(self, name: str, *, returns: Any = None) -> Group:
         """``async with node.group("cooks") as group:`` joins the group for the block, and receives its messages.
 

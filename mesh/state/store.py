@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import msgspec
 
 from mesh.base.bodies import as_type, encode_stored
+from mesh.base.type_variables import Result
 from mesh.state.base import records
 from mesh.state.disk.volume import VolumeFull
 from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault, Thread
@@ -26,6 +27,9 @@ KEY_BYTES_MAX = 512
 UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # size of the keys and values in one commit, since all other commits wait for it
 RECORDS_PER_TURN = 64  # records that a scan reads before it yields to the event loop
 NAMED_KEYS_MAX = 5  # damaged keys that an error lists
+
+T = TypeVar("T")
+Default = TypeVar("Default")
 
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -92,6 +96,12 @@ class Store:
             self._check()
             await offloaded(self._env, partial(self._storage.commit, puts, deletes), Thread.DISK)
 
+    @overload
+    async def get(self, key: str, *, returns: type[T]) -> T | None: ...
+    @overload
+    async def get(self, key: str, default: Default, *, returns: type[T]) -> T | Default: ...
+    @overload
+    async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any: ...
     async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any:
         """Return the value of ``key``, or ``default`` if there is none.
 
@@ -112,6 +122,10 @@ class Store:
         self._check()
         return next(iter(self._storage.scan(records.STORE, self._prefix, self._prefix + b"\xff")), None) is None
 
+    @overload
+    def scan(self, prefix: str = "", *, returns: type[T]) -> Scan[T]: ...
+    @overload
+    def scan(self, prefix: str = "", *, returns: Any = None) -> Scan: ...
     def scan(self, prefix: str = "", *, returns: Any = None) -> Scan:
         """Iterate over the keys that start with ``prefix``: ``async for key, value in store.scan("job/")``.
 
@@ -137,7 +151,7 @@ class Store:
         return f"Store({self.name!r})"
 
 
-class Scan:
+class Scan(Generic[Result]):
     """An async iterator of ``(key, value)`` pairs, as ``store.scan()`` returns it.
 
     Each step is a separate read, so you can cancel a step and continue the scan later. After the scan has ended,
@@ -159,10 +173,10 @@ class Scan:
         self._has_ended = False
         self.damaged: list[str] = []
 
-    def __aiter__(self) -> Scan:
+    def __aiter__(self) -> Scan[Result]:
         return self
 
-    async def __anext__(self) -> tuple[str, Any]:
+    async def __anext__(self) -> tuple[str, Result]:
         self._steps += 1
         if not self._steps % RECORDS_PER_TURN:
             await asyncio.sleep(0)

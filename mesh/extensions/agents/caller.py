@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
 from math import inf
-from typing import Any, Protocol
+from typing import Any, Generic, Protocol
 
 import msgspec
 
@@ -24,6 +24,7 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
+from mesh.base.type_variables import Result
 from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from mesh.extensions.agents.breakers import Breakers
 from mesh.extensions.agents.conversation import Conversation
@@ -508,7 +509,7 @@ class Caller:
         return int(self._clock() * SECOND)
 
 
-class Answers:
+class Answers(Generic[Result]):
     """The items of a streamed call: ``async for item in node.call(…, stream=True)``.
 
     The call moves to another provider only before the first item. A cancelled read, for example after a timeout, loses
@@ -527,16 +528,17 @@ class Answers:
         self._transfer: Transfer | None = None
         self._is_over = False
 
-    def __aiter__(self) -> Answers:
+    def __aiter__(self) -> Answers[Result]:
         return self
 
-    def __await__(self) -> Generator[Any, None, Answers]:
+    def __await__(self) -> Generator[Any, None, Answers[Result]]:
         yield from ()
         return self
 
-    async def __anext__(self) -> Any:
+    async def __anext__(self) -> Result:
         value, is_parts = await self._next()
-        return _result(value, is_parts, self._returns, self._selector)
+        item: Result = _result(value, is_parts, self._returns, self._selector)
+        return item
 
     async def _next(self) -> tuple[Any, bool | None]:
         if self._is_over:

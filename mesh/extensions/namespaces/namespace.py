@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from mesh.base.durations import to_seconds
 from mesh.core.messenger import list_of_bodies
@@ -22,7 +22,10 @@ from mesh.state.space import Space
 from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
+    from mesh.extensions.agents.caller import Answers
     from mesh.extensions.blobs.blobs import Blobs
+
+T = TypeVar("T")
 
 
 class Namespace:
@@ -47,6 +50,28 @@ class Namespace:
         """Return the number of agents and their load for each capability. This sends one request to each node."""
         return await pools(self._node, self.agents())
 
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        stream: Literal[False] = False,
+        returns: type[T],
+        **options: Any,
+    ) -> Coroutine[Any, Any, T]: ...
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, stream: Literal[False] = False, **options: Any
+    ) -> Coroutine[Any, Any, Any]: ...
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, stream: Literal[True], returns: type[T], **options: Any
+    ) -> Answers[T]: ...
+    @overload
+    def call(self, capability: str, arguments: Any = None, *, stream: Literal[True], **options: Any) -> Answers: ...
+    @overload
+    def call(self, capability: str, arguments: Any = None, *, stream: bool, **options: Any) -> Any: ...
     def call(self, capability: str, arguments: Any = None, **options: Any) -> Any:
         """Like ``Node.call``, for the agents of this namespace."""
         return AgentsExtension.of(self._node).call(capability, arguments, namespace=self.name, **options)
@@ -55,11 +80,11 @@ class Namespace:
         """Return the space ``name`` of this namespace."""
         return self._node.space(f"{self.name}/{name}")
 
-    def publish(self, topic: str, body: Any, **options: Any) -> Awaitable[None]:
+    def publish(self, topic: str, body: Any, **options: Any) -> Coroutine[Any, Any, None]:
         """Like ``Node.publish``, for a topic of this namespace."""
         return self._node.publish(self._topic(topic), body, **options)
 
-    def publish_many(self, topic: str, bodies: Iterable[Any], **options: Any) -> Awaitable[None]:
+    def publish_many(self, topic: str, bodies: Iterable[Any], **options: Any) -> Coroutine[Any, Any, None]:
         """Like ``Node.publish_many``, for a topic of this namespace."""
         return self._node.publish_many(self._topic(topic), bodies, **options)
 
@@ -68,6 +93,10 @@ class Namespace:
     ) -> None:
         do(self.publish_many, topic, list_of_bodies(bodies), **options)
 
+    @overload
+    def subscribe(self, pattern: str, *, returns: type[T]) -> Subscription[T]: ...
+    @overload
+    def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription: ...
     def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:
         """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
         return self._node.subscribe(self._topic(pattern), returns=returns)

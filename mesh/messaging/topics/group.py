@@ -10,10 +10,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any
+from typing import Any, Generic
 
 from crdt import Set
 from mesh.base.errors import Closed, MeshError, SpaceReadOnly
+from mesh.base.type_variables import Result
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.subscription import Subscription, TopicMessage
 from mesh.state.replica.watch import Watch
@@ -143,7 +144,7 @@ def _nodes(ids: Iterable[object]) -> list[NodeId]:
     return [NodeId(value) for value in ids if isinstance(value, bytes) and len(value) == KEY_BYTES]
 
 
-class Group:
+class Group(Generic[Result]):
     """A named group of nodes, and the messages to it.
 
     ``async with node.group("cooks") as group:`` joins it for the block, and ``async for`` then reads its messages.
@@ -183,7 +184,7 @@ class Group:
         """The number of messages that this reader is known to have missed. See ``Subscription``."""
         return self._messages.dropped
 
-    async def __aenter__(self) -> Group:
+    async def __aenter__(self) -> Group[Result]:
         self._groups.enter(self.name)
         await self._messages.__aenter__()
         return self
@@ -196,11 +197,11 @@ class Group:
         finally:
             await self._messages.__aexit__(kind, wrong, trace)
 
-    def __aiter__(self) -> Group:
+    def __aiter__(self) -> Group[Result]:
         aiter(self._messages)  # which raises unless this is open
         return self
 
-    async def __anext__(self) -> TopicMessage:
+    async def __anext__(self) -> TopicMessage[Result]:
         return await self._messages.__anext__()
 
 

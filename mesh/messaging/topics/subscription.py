@@ -6,13 +6,14 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from types import TracebackType
-from typing import Annotated, Any
+from typing import Annotated, Any, Generic
 
 import msgspec
 
 from mesh.base.bodies import as_type, check_type
 from mesh.base.loggers import escaping_logger
 from mesh.base.messages import ABOUT
+from mesh.base.type_variables import Result
 from mesh.messaging.content.body import INVALID, decode_bodies
 from mesh.messaging.content.metadata import NOTHING, Context, WithMetadata, read_about
 from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
@@ -54,11 +55,11 @@ class Chunk(msgspec.Struct):
         return self.encoded_bytes + ENTRY_BYTES * len(self.items)
 
 
-class TopicMessage(WithMetadata, msgspec.Struct, frozen=True, gc=False):
+class TopicMessage(WithMetadata, msgspec.Struct, Generic[Result], frozen=True, gc=False):
     """A message on a topic. It has a trace if it was published inside a handler, or with a ``cause``."""
 
     topic: str
-    body: Any
+    body: Result
     origin: Origin
     seq: int
     about: bytes = b""
@@ -86,7 +87,7 @@ class TopicMessage(WithMetadata, msgspec.Struct, frozen=True, gc=False):
         return f"TopicMessage({self.topic!r}, {self.body!r}, from {self.sender.short})"
 
 
-class Subscription:
+class Subscription(Generic[Result]):
     """The messages of the topics that match a pattern.
 
         async with node.subscribe("orders.*") as messages:
@@ -185,7 +186,7 @@ class Subscription:
 
     # -- the reader's side -----------------------------------------------------------------------------------------
 
-    async def __aenter__(self) -> Subscription:
+    async def __aenter__(self) -> Subscription[Result]:
         if self._is_open:
             raise RuntimeError("this subscription is already open: create one for each reader")
         self._is_open = True
@@ -200,7 +201,7 @@ class Subscription:
         self._closed(self)
         self.end()
 
-    def __aiter__(self) -> Subscription:
+    def __aiter__(self) -> Subscription[Result]:
         if not self._was_open:
             raise RuntimeError(
                 "this subscription is not open: read a subscription or group inside `async with … as messages:`, or "
@@ -208,7 +209,7 @@ class Subscription:
             )
         return self
 
-    def batches(self) -> AsyncIterator[list[TopicMessage]]:
+    def batches(self) -> AsyncIterator[list[TopicMessage[Result]]]:
         """``async for messages in subscription.batches()`` reads the same messages in lists, which is faster.
 
         A list has all unread messages, and at least one, so a slow reader gets longer lists. It never waits for more,
@@ -216,7 +217,7 @@ class Subscription:
         """
         return _Batches(aiter(self))
 
-    async def __anext__(self) -> TopicMessage:
+    async def __anext__(self) -> TopicMessage[Result]:
         while True:
             while not self._decoded:
                 await self._wait_for_chunk()

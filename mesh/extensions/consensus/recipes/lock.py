@@ -10,12 +10,13 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar, overload
 
 from mesh.base.blocks import Block, enter_block, open_blocks
 from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
+from mesh.base.type_variables import Result
 from mesh.base.waits import retry
 from mesh.core.interruptions import take
 from mesh.extensions.consensus.base.backend import TIMEOUT_S, Compare, Put, Range, StoredKey, Transaction, refused
@@ -53,13 +54,13 @@ class Work(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class Holder(Generic[Result]):
     """A caller that holds a lock, or waits for it. ``name`` is that of its node or client, ``token`` is its fencing
     token, and ``value`` is what it has passed."""
 
     name: str
     token: int
-    value: Any
+    value: Result
 
 
 class Lock:
@@ -251,11 +252,19 @@ class Lock:
         name, value = decode_value(self.name, entry.value)
         return Holder(name, entry.created, decode_value(self.name, value, Any if returns is None else returns))
 
+    @overload
+    async def queue(self, *, returns: type[T]) -> list[Holder[T]]: ...
+    @overload
+    async def queue(self, *, returns: Any = None) -> list[Holder]: ...
     async def queue(self, *, returns: Any = None) -> list[Holder]:
         """The holder, and then the callers that wait, in order. See ``holder`` for ``returns`` and the errors."""
         queue, _ = await self._read(self._service())
         return [self._holder(entry, returns) for entry in queue]
 
+    @overload
+    async def holder(self, *, returns: type[T]) -> Holder[T] | None: ...
+    @overload
+    async def holder(self, *, returns: Any = None) -> Holder | None: ...
     async def holder(self, *, returns: Any = None) -> Holder | None:
         """Who holds the lock or leads now, or None. One that has died is named until its lease has expired.
 
@@ -278,6 +287,10 @@ class Lock:
                     return True
         return False
 
+    @overload
+    def watch(self, *, returns: type[T]) -> AsyncGenerator[Holder[T] | None, None]: ...
+    @overload
+    def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None, None]: ...
     async def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None, None]:
         """The current holder, and then each new one. A slow reader skips to the latest. See ``holder``."""
         shown = -1

@@ -9,13 +9,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, TypeVar, overload
+from typing import Any, Generic, Literal, Protocol, TypeAlias, TypeVar, overload
 
 from msgspec import Raw
 
 from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
+from mesh.base.type_variables import Result
 from mesh.core.extension import Spawn
 from mesh.extensions.agents.results import as_type
 from mesh.extensions.agents.waiting import without_slot
@@ -42,13 +43,6 @@ from mesh.extensions.tasks.journal.status import Status, TaskEvent
 from mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded
 from mesh.extensions.tasks.journal.wire import id_of
 from mesh.messaging.content.part import is_parts
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # `TaskHandle` alone stays a valid type
-else:
-    Result = TypeVar("Result", covariant=True)
 
 T = TypeVar("T")
 

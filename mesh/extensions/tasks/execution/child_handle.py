@@ -7,8 +7,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, cast
 
+from mesh.base.type_variables import Result
 from mesh.extensions.agents.waiting import without_slot
-from mesh.extensions.tasks.api.handle import Result, TaskHandle
+from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.execution.attempt import STEP
 from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.journal.entries import Signaled
