@@ -91,6 +91,7 @@ nav:
           - Web apps: web-apps.md
           - Tables in a web app: web-tables.md
           - Events, hooks and logs: observing.md
+          - Type checking: type-checking.md
           - Extensions: extensions.md
           - From Celery and Temporal: from-celery-and-temporal.md
       - Operate:

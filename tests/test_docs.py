@@ -302,6 +302,12 @@ def test_the_first_agent(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "hello in en\n"
 
 
+def test_the_casts_for_type_checkers(capsys: pytest.CaptureFixture[str]) -> None:
+    ((_, code),) = blocks("docs/type-checking.md")
+    exec(compile(code, "type-checking.md", "exec", dont_inherit=True), {})
+    assert capsys.readouterr().out == "HELLO!\n"
+
+
 def test_the_example_of_settings() -> None:
     exec(compile(blocks("docs/reference/settings.md")[0][1], "settings.md", "exec"), {})
 
