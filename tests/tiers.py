@@ -55,6 +55,7 @@ NEVER_FAST = (
     "tests/test_house.py",
     "tests/test_packages.py",
     "tests/test_stages.py",
+    "tests/test_user_types.py",
     "tests/test_web_apps.py",
     "tests/test_web_tables.py",
     "tests/vm/",
