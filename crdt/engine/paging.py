@@ -7,13 +7,14 @@ contain one another, and an operation finds its entry by the first steps of its 
 A paged map keeps its entries in blocks that are read on demand (``core.paged``, ``core.blocks``). So it need not fit
 into memory, and saving it rewrites only the blocks that have changed.
 
-A map is paged once it has many entries. Tables are also paged by their bytes: all of them, once they are large
-together. Other maps are not, since one entry may be a long text or list, which each read would have to decode.
+A map is paged once it has many entries. Tables are also paged by their bytes: the heaviest ones, until the others fit a
+common limit. Other maps are not, since one entry may be a long text or list, which each read would have to decode.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, pairwise
 from typing import NamedTuple, TypeAlias
 
@@ -84,11 +85,16 @@ def is_large(store: MapStore) -> bool:
 def maps_to_page(root: MapStore) -> dict[MapPath, MapStore]:
     """Return the maps that the next checkpoint has in blocks. The result depends on what is paged, and on the state."""
     maps = dict(pageable_maps(root))
-    chosen = {path for path, store in maps.items() if store.paged is not None or len(store.children) >= PAGED_MIN}
-    of_tables = {path for path in maps if TABLE_MARKS + _table_of(path) in root.children}
-    if chosen & of_tables or _is_heavy([maps[path] for path in of_tables]):
-        chosen |= of_tables
-    return {path: store for path, store in maps.items() if path in chosen}
+    chosen = {
+        _table_of(path) for path, store in maps.items() if store.paged is not None or len(store.children) >= PAGED_MIN
+    }
+    weights: Counter[str] = Counter()  # of the other tables, each with its marks
+    for path, store in maps.items():
+        key = _table_of(path)
+        if key not in chosen and TABLE_MARKS + key in root.children:
+            weights[key] += weight_of(store, TABLES_WEIGHT_MAX, TABLE_ELEMENT_BYTES)
+    chosen.update(_heaviest(weights))
+    return {path: store for path, store in maps.items() if _table_of(path) in chosen}
 
 
 def _table_of(path: MapPath) -> str:
@@ -96,13 +102,13 @@ def _table_of(path: MapPath) -> str:
     return path[0].removeprefix(TABLE_MARKS)
 
 
-def _is_heavy(stores: Iterable[MapStore]) -> bool:
-    left = TABLES_WEIGHT_MAX
-    for store in stores:
-        left -= weight_of(store, left, TABLE_ELEMENT_BYTES)
-        if left < 0:
-            return True
-    return False
+def _heaviest(weights: Mapping[str, int]) -> Iterator[str]:
+    """Yield the tables that exceed the common limit, after the lighter ones have taken their share."""
+    total = 0
+    for key in sorted(weights, key=lambda key: (weights[key], key)):
+        total += weights[key]
+        if total > TABLES_WEIGHT_MAX:
+            yield key
 
 
 def has_large_maps(doc: DocumentWriter) -> bool:

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from crdt.engine.paging import has_maps_to_convert
 from gossamer import NodeConfig, StateConfig
 from gossamer.crdt import Document
 from gossamer.sim import World
@@ -55,29 +56,40 @@ def require_tables(peer, tables):
 
 
 @pytest.mark.parametrize(
-    ("tables", "is_paged"),
+    ("tables", "paged"),
     [
-        ({"a": letters(10, 300), "b": letters(10, 300)}, False),
-        ({"large": letters(10, 6000), "tiny": letters(1, 1)}, True),
-        ({f"t{number}": letters(10, 10) for number in range(10)}, True),
+        ({"a": letters(10, 300), "b": letters(10, 300)}, set()),
+        ({"large": letters(10, 6000), "tiny": letters(1, 1)}, {"large"}),
+        ({"long": letters(1024, 1), "tiny": letters(1, 1)}, {"long"}),
+        ({"a": letters(1, 7000), "b": letters(1, 4000), "c": letters(1, 8000), "d": letters(1, 5000)}, {"a", "c"}),
     ],
-    ids=["small", "few large records", "many small tables"],
+    ids=["small", "few large records", "many records", "large together"],
 )
-def test_tables_are_paged_once_they_are_large_together(tables, is_paged):
+def test_the_heaviest_tables_are_paged_until_the_others_fit(tables, paged):
     a = Peer(Table(), "a", **COMPACTING)
     a.space().map("notes").text("long").insert(0, "word " * 20_000)
     store(a, tables)
     digest = Document.load(inside.doc(a.space()).snapshot(), "unpaged").digest()
     a = restarted(a)
     assert state_of(a).base.size, "it was not compacted"
-    assert paged_keys(a) == (set(tables) if is_paged else set())
+    assert paged_keys(a) == paged
     assert a.space().digest() == digest
     require_tables(a, tables)
 
 
+def test_a_paged_table_stays_paged_when_it_shrinks_and_pages_no_other():
+    a = Peer(Table(), "a", **COMPACTING)
+    store(a, {"first": letters(10, 6000)})
+    tables = {"first": letters(10, 1), "second": letters(10, 600)}
+    store(a, tables)
+    assert not has_maps_to_convert(inside.doc(a.space()))
+    assert paged_keys(a) == {"first"}
+    require_tables(restarted(a), tables)
+
+
 @pytest.mark.parametrize("large_count", [0, 1024])
 def test_the_small_tables_of_an_earlier_release_are_paged_at_the_next_start(large_count, monkeypatch):
-    tables = {f"t{number}": letters(10, 10) for number in range(10)}
+    tables = {f"t{number}": letters(1, 5000) for number in range(10)}
     with monkeypatch.context() as earlier:
         earlier.setattr(WEIGHT_MAX, 10**9)
         a = Peer(Table(), "a", **COMPACTING)
@@ -89,13 +101,14 @@ def test_the_small_tables_of_an_earlier_release_are_paged_at_the_next_start(larg
     a = restarted(a)
     a.table.env.run_for(3.0)
     a = restarted(a)
-    assert paged_keys(a) >= set(tables)
+    assert len(tables.keys() - paged_keys(a)) == 2
     assert a.space().digest() == digest
     require_tables(a, tables)
 
 
 def test_a_start_loads_the_smallest_tables_of_all_spaces_that_fit(monkeypatch):
     monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 45_000)
+    monkeypatch.setattr(WEIGHT_MAX, 0)
     a = Peer(Table(), "a", **COMPACTING)
     store(a, {"large": letters(60, 1000), "middle": letters(30, 1000), "small": letters(10, 1000)})
     store(a, {"large": letters(61, 1000), "small": letters(20, 1000)}, space="other")
