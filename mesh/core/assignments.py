@@ -1,7 +1,8 @@
 """Prevents a lost update when one thread assigns a table's record while another has an ``edit`` of it open.
 
 Readers do not wait for an edit, so the thread may have read the record before the edit was written. Its assignment is
-therefore applied like ``save``, based on the record at the time of the call.
+therefore applied like ``save``, based on the record at the time of the call. A deliberate reset looks the same, and is
+then not stored as it was assigned, so a warning is logged.
 """
 
 from __future__ import annotations
@@ -50,36 +51,31 @@ class Assignment:
             raise
 
     def _merge(self, bases: dict[str, Value]) -> None:
-        with self._table._doc.bulk():  # raises before any write if the next edit is open already
-            merged = {id: self._save(id, base) for id, base in bases.items()}
+        table = self._table
+        with table._doc.bulk():  # raises before any write if the next edit is open already
+            changed = [id for id, base in bases.items() if not is_same(base, table._rows.get(id))]
+            merged = {id: self._save(id, bases[id]) for id in changed}
             # Unlike a save, this also creates records, and stores the fields that they lack.
-            self._table.update(merged)
+            table.update(self._records | merged)
+        if changed:
+            log.warning(
+                "an assignment in %r has waited for an `edit`, and %.200s changed meanwhile, so a part of either "
+                "write may be lost: read and assign the record in one `transaction()`",
+                table,
+                ", ".join(map(repr, changed)),
+            )
 
     def _save(self, id: str, base: Value) -> Any:
-        """Save the record if the stored one has changed during the wait. Returns the record to assign."""
+        """Merge the record with the stored one, which has changed during the wait. Returns the record to assign."""
         table = self._table
         record = self._records[id]
         now = table._rows.get(id)
-        if base is ABSENT or now is ABSENT or is_same(base, now):
+        if base is ABSENT or now is ABSENT:
             return record
         try:
             base_record = table._model.record(base)
-            current_record = table._model.record(now)
+            table._model.record(now)
         except InvalidValue:
             return record  # an assignment is the way to repair a record that does not fit
         table.save(id, record, base=base_record)
-        self._warn_of_overwrites(id, base_record, current_record, record)
         return table[id]
-
-    def _warn_of_overwrites(self, id: str, base: Any, current: Any, record: Any) -> None:
-        model = self._table._model
-        old, now, new = (model.plain(version, {}) for version in (base, current, record))
-        registers = [key for key in new if model.shape.at(key).kind == "register"]
-        if fields := [key for key in registers if old.get(key) not in (now.get(key), new[key])]:
-            log.warning(
-                "an assignment of %.80r in %r has waited for an `edit`, and overwrites what was meanwhile written to "
-                "%s: use a Counter, or read and assign the record in one `transaction()`",
-                id,
-                self._table,
-                ", ".join(fields),
-            )

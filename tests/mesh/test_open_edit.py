@@ -122,7 +122,7 @@ def products(node, monkeypatch):
         lambda table, change: table.update((id, change(table[id])) for id in ["a"]),
     ],
 )
-def test_an_assignment_that_has_waited_keeps_the_edit(products, pool, waiting, caplog, assign):
+def test_an_assignment_that_has_waited_keeps_the_edit(products, pool, waiting, assign):
     def change(product):
         return replace(product, title="green tea", stock=product.stock - 1, tags=[*product.tags, "renamed"])
 
@@ -134,17 +134,23 @@ def test_an_assignment_that_has_waited_keeps_the_edit(products, pool, waiting, c
         product.tags.append("delivered")
     assigning.result()
     assert products["a"] == Product("green tea", 6, 0, 14, ["delivered", "renamed"])
-    assert "overwrites" not in caplog.text
 
 
-def test_an_assignment_that_has_waited_warns_if_it_overwrites_the_edit(products, pool, waiting, caplog):
-    with products.edit("a") as product:
-        assigning = pool.submit(products.update, {"a": Product(price=7)})
+@pytest.mark.parametrize("price", [5, 6, 7], ids=["reset", "same", "overwrite"])
+@pytest.mark.parametrize("edited", ["", "c", "a", "ab"])
+def test_a_waiting_assignment_warns_once_if_its_records_have_changed(products, pool, waiting, caplog, edited, price):
+    products.update(dict.fromkeys("bcd", Product()))
+    with products.edit("d"):
+        assigning = pool.submit(products.update, dict.fromkeys(["a", "b", "new"], Product(price=price)))
         waiting.wait()
-        product.price = 6
+        for id in edited:
+            with products.edit(id) as product:
+                product.price = 6
     assigning.result()
-    assert products["a"].price == 7
-    assert "to price" in caplog.text and "transaction()" in caplog.text
+    assert products["a"].price == (6 if price == 5 and "a" in edited else price)
+    warnings = [message for message in caplog.messages if "an assignment" in message]
+    named = [{id for id in products if repr(id) in warning} for warning in warnings]
+    assert named == ([set(edited)] if "a" in edited else [])
 
 
 def test_an_assignment_that_is_invalid_together_with_the_edit_raises(products, pool, waiting):
@@ -157,7 +163,7 @@ def test_an_assignment_that_is_invalid_together_with_the_edit_raises(products, p
     assert dict(products.items()) == {"a": Product(price=3)}
 
 
-def test_an_assignment_that_has_waited_replaces_what_it_cannot_merge_with(node, products, pool, waiting):
+def test_an_assignment_that_has_waited_replaces_what_it_cannot_merge_with(node, products, pool, waiting, caplog):
     products.update({"deleted": Product(), "spoiled": Product()})
     records = dict.fromkeys(["deleted", "spoiled", "created", "absent"], Product("milk"))
     with products.edit("a"):
@@ -168,6 +174,7 @@ def test_an_assignment_that_has_waited_replaces_what_it_cannot_merge_with(node, 
         products["created"] = Product(price=9)
     assigning.result()
     assert dict(products.items()) == {"a": Product(), **records}
+    assert "'deleted', 'spoiled', 'created' changed" in caplog.text
 
 
 def test_short_edits_are_atomic_beside_threads_and_handlers(node, cards, pool, monkeypatch):
