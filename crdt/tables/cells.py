@@ -7,6 +7,7 @@ decimals, and has no dates or enums. So an indexed field has two more columns:
     amount   what a sum adds, where that is not the cell
 
 A cell and its detail are a key. Equal values have equal keys, and the keys of one kind sort as their values do.
+The exception is a subclass of ``date`` or ``UUID`` that is registered with a format of its own (``equal_keys``).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from decimal import Decimal
 from enum import Enum
 from types import NoneType
 from typing import Any, Literal, NamedTuple, TypeAlias
+from uuid import UUID
 
 import msgspec
 
@@ -164,6 +166,10 @@ def key_of(value: Any, affinity: Affinity) -> Key:
     is_enum = name == UNORDERED
     if is_enum:
         name, comparable = order_key(value)
+    text = _standard_text(comparable)
+    if text is not None and cell != text:
+        # A cell such as "31.12.2029" has no useful order. Unlike a hash, this detail is valid after a restart.
+        return Key(cell, UNHASHABLE + text)
     key = None
     if name != UNORDERED and _keeps_order(comparable, cell, affinity):
         key = _ordered_key(_KINDS[name], comparable, cell, affinity)
@@ -173,6 +179,24 @@ def key_of(value: Any, affinity: Affinity) -> Key:
         return Key(cell, f"{HASHED}{hash(value):x}")
     except TypeError:
         return Key(cell, UNHASHABLE)
+
+
+def equal_keys(value: Any, affinity: Affinity) -> list[Key]:
+    """Return the keys that find all values equal to ``value``. Each is of another kind."""
+    keys = [key_of(value, affinity)]
+    text = _standard_text(value)
+    if text is not None:
+        # A date or UUID equals one of a subclass, whatever the format in which that is stored.
+        name, _ = sort_key(value)
+        keys += [Key(text, _KINDS[name]), Key(None, UNHASHABLE + text)]
+    return [*{key.kind: key for key in keys}.values()]
+
+
+def _standard_text(value: Any) -> str | None:
+    """Return the cell of the plain date or UUID that equals ``value``, or None for other types."""
+    if isinstance(value, date) and not isinstance(value, datetime):
+        return date.isoformat(value)
+    return UUID.__str__(value) if isinstance(value, UUID) else None
 
 
 def _keeps_order(value: Any, cell: Cell, affinity: Affinity) -> bool:

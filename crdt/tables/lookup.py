@@ -12,7 +12,7 @@ from decimal import Decimal
 from itertools import islice
 from typing import Any
 
-from crdt.tables.cells import HASHED, IN_RECORD, NONE, UNHASHABLE, Key, is_exact, key_of, least_key
+from crdt.tables.cells import HASHED, IN_RECORD, NONE, UNHASHABLE, Key, equal_keys, is_exact, key_of, least_key
 from crdt.tables.flat import READ_TOGETHER
 from crdt.tables.mirror_table import MirrorTable, Span
 from crdt.tables.query import Query, Range
@@ -45,7 +45,11 @@ class Lookup:
         """Narrow the query down by a condition, if possible. Returns whether all rows that are left meet it."""
         affinity = self._table.indexed[column].type
         if type(wanted) is not Range:
-            key = key_of(wanted, affinity)
+            keys = equal_keys(wanted, affinity)
+            present = [key for key in keys if key.kind in self._table.summary.kinds[column]]
+            if len(present) > 1:
+                return False  # no single span has all equal values
+            key = present[0] if present else keys[0]
             self._spans.append(Span(column, only=key))
             return is_exact(wanted, key)
         low, high = (None if limit is None else key_of(limit, affinity) for limit in (wanted.low, wanted.high))

@@ -14,8 +14,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.tables.cells import indexed_cells_of, key_of
+from crdt.tables.cells import HASHED, indexed_cells_of, key_of
+from crdt.tables.model import Model
+from crdt.typed.converter import converter_of
+from gossamer import register_type
 from gossamer.crdt import Document, InvalidValue, Range
+from mesh.state.disk import index_definition
 from tests.crdt.test_table_merges import some
 
 EDGES = [10**400, 2**53 + 1, Decimal(2**53 + 1), Decimal(2**53) + Decimal("1.5"), 2.0**53, 2**63, 2**63 - 1, 2**63 + 1]
@@ -119,6 +123,51 @@ def test_the_kept_count_of_a_frequent_value_follows_writes(annotation, rng):
             table.update({id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})
             stored = [record.value for record in table.values()]
             assert [table.count({"value": value}) for value in values] == [*map(stored.count, values)]
+
+
+DAYS = [date(2029, 12, 31), date(2030, 1, 1), date(2030, 1, 12), date(2030, 2, 1), date(2030, 2, 2)]
+UUIDS = [UUID(int=number) for number in (1, 10, 9 << 124, 10 << 124, (1 << 124) + 11)]
+FORMATS = {
+    "ISO": (DAYS, date.isoformat),
+    "day first": (DAYS, lambda day: day.strftime("%d.%m.%Y")),
+    "sometimes ISO": (DAYS, lambda day: day.strftime("%Y-%d-%m")),
+    "number": (DAYS, lambda day: -day.toordinal()),
+    "list": (DAYS, lambda day: [day.day, day.month, day.year]),
+    "UUID": (UUIDS, str),
+}
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_an_index_compares_a_registered_subclass_as_python_does(name):
+    plain, encode = FORMATS[name]
+    cls = type("Custom", (type(plain[0]),), {})
+    custom = [cls(value.hex) if plain is UUIDS else cls.fromordinal(value.toordinal()) for value in plain]
+    register_type(cls, encode, lambda stored: next(value for value in custom if encode(value) == stored))
+    values = dict(zip("cadbe", custom, strict=True))
+    model = make_dataclass("Item", [("value", cls)])
+    table = Document("a").table("t", model, index="value")
+    table.update({id: model(value) for id, value in values.items()})
+    ordered = sorted(values, key=values.get)
+    for wanted in (*plain, *custom):
+        assert list(table.select({"value": wanted})) == [id for id in ordered if values[id] == wanted]
+        assert table.count({"value": wanted}) == 1
+        later = [id for id in ordered if values[id] >= wanted]
+        assert list(table.select({"value": Range(wanted, None)}, order="value", limit=3)) == later[:3]
+        assert key_of(wanted, "").kind != HASHED, "each start would build the index again"
+
+
+def test_only_stored_indexes_with_a_registered_date_are_outdated_by_its_new_keys(monkeypatch):
+    day = type("Day", (date,), {})
+    register_type(day, date.toordinal, day.fromordinal)
+    classes = [make_dataclass("Item", [("value", annotation)]) for annotation in (date, day, day | None)]
+    for cls in classes:
+        cls.__module__ = __name__
+    models = [Model(converter_of(cls)) for cls in classes]
+    definition_of = index_definition.definition_of.__wrapped__
+    present = [*map(definition_of, models)]
+    assert present == [*map(definition_of, models)]
+    monkeypatch.setattr(index_definition, "REGISTERED_VERSION", b"")  # as in 0.6
+    assert [definition_of(model) in present for model in models] == [True, False, False]
 
 
 @dataclass

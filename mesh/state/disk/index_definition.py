@@ -13,17 +13,22 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import date
 from functools import lru_cache
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import resolve_name
 from pathlib import Path
+from uuid import UUID
 
 from crdt.tables.model import Model, PlainModel
 from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import OutlinedModel
+from crdt.typed.custom import is_registered
 from crdt.typed.fields import TYPES_CACHED, factories_of
 
 VERSION = b"2"  # raise it when the rows of an index change, or the rules by which records are read
+# Added for a model with a registered date or UUID. Only their keys differ from 0.6, so other indexes stay valid.
+REGISTERED_VERSION = b".1"
 OWN_PACKAGES = ("gossamer", "crdt", "mesh", "sim")
 LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
 
@@ -49,7 +54,10 @@ def definition_of(model: PlainModel) -> bytes:
     lacking = [name for name in modules if not sources.add(name)]
     if lacking and has_own_code(model):
         return os.urandom(32)
-    return hashlib.sha256(VERSION + outline.encode() + b"".join(sorted(sources.digests.values()))).digest()
+    version = VERSION
+    if any(is_registered(cls) and issubclass(cls, date | UUID) for cls in classes):
+        version += REGISTERED_VERSION
+    return hashlib.sha256(version + outline.encode() + b"".join(sorted(sources.digests.values()))).digest()
 
 
 class _Sources:
