@@ -22,6 +22,7 @@ from crdt.engine.holes import with_lost
 from crdt.engine.paging import blocks_in
 from mesh.protocol.generations import read_stream
 from mesh.state.base import records
+from mesh.state.base.unfinished_fetches import load_unfinished
 from mesh.state.disk import pieces
 from mesh.state.disk.data_format import read_format
 from mesh.state.disk.lost_data import Place, read_losses
@@ -35,7 +36,6 @@ from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.spooled_logs import SpooledLogs
 from mesh.state.replica.model.stored_blocks import KEPT, BlockDamaged, StoredBlocks
 from mesh.state.replica.repair import losses
-from mesh.state.unfinished_fetches import load_unfinished
 from mesh.transport.base import Records, Storage, StorageFault
 from mesh.transport.frame import parse_stub
 from mesh.transport.runtime.file_spool import FileSpool

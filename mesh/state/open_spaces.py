@@ -23,6 +23,7 @@ from mesh.protocol.effects import TRANSIENT
 from mesh.protocol.generations import read_stream
 from mesh.protocol.joining import RECORD_S, UNREACHED
 from mesh.state.base.services import Services
+from mesh.state.base.unfinished_fetches import store_ready, was_ready
 from mesh.state.holders.directory import may_be_partial
 from mesh.state.holders.holders import STAY_NS, Holders
 from mesh.state.members.confirm import Confirmations
@@ -201,9 +202,19 @@ class OpenSpaces:
             finally:
                 self._awaited.remove(space)
         await self._holders.ready(space._replica, deadline)
+        self._mark_ready(space._replica)
         if network.joining.state == "unreached" and not self._has_logged_offline:
             self._has_logged_offline = True
             logger.warning("space %r has only this node's local data, since %s", space.name, UNREACHED)
+
+    def _mark_ready(self, replica: Replica) -> None:
+        """Record once that an ordinary space was ready. A partial or private one asks its holders at each start."""
+        services = self._services
+        if replica.has_ready_mark or not services.has_disk or replica.name in self._holdings:
+            return
+        replica.has_ready_mark = True
+        if not was_ready(services.storage, replica.name):
+            store_ready(services.journal, replica.name)
 
     def awaits_repair(self, replica: Replica) -> bool:
         return self._holders.awaits_repair(replica)

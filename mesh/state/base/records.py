@@ -25,6 +25,7 @@
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
     losses  table, key                 what was lost to corruption there (``lost_data.py``)
     meta    b"probe"                   written to test whether commits succeed again
+    meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)
 
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 """
@@ -53,6 +54,7 @@ OLDER = "older"
 UNSENT = "unsent"
 COMPACTED = "folded"  # the name on disk
 UNDONE = "undone"
+HINTS = "meta"  # the name on disk. Damage there loses no data
 REJECTED = (LOST, UNDONE)  # the tables of ``space.rejected_writes()``
 DURABLE = 1  # the bit of a member with a disk, in the first byte of its record in `counted`
 SEQ_BYTES = 8
@@ -83,6 +85,10 @@ def streams(disk: Records, tables: tuple[str, ...] = (OWN, BASE, FRAMES, FORKS))
     return sorted(names)
 
 
+def ready_key(stream: str) -> bytes:
+    return b"ready" + stream_key(stream)
+
+
 def log_key(slot: Slot) -> bytes:
     return stream_key(slot.stream) + slot.origin
 
@@ -111,7 +117,8 @@ def stream_ranges(stream: str, *, spare: tuple[str, ...] = ()) -> list[KeyRange]
     """Return the ranges of keys that delete a stream from all tables, except those listed in ``spare``."""
     key = stream_key(stream)
     tables = OWN, FRAMES, BASE, BLOCKS, DELTAS, SPARE, FORKS, APART, UNSENT, COMPACTED, ENDS, *REJECTED
-    return [(table, key, after_prefix(key)) for table in tables if table not in spare]
+    prefixes = {**dict.fromkeys(tables, key), HINTS: ready_key(stream)}
+    return [(table, prefix, after_prefix(prefix)) for table, prefix in prefixes.items() if table not in spare]
 
 
 def range_up_to(slot: Slot, seq: int) -> KeyRange:

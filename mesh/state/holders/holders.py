@@ -24,6 +24,7 @@ from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
 from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
+from mesh.state.base.unfinished_fetches import was_ready
 from mesh.state.holders.audience import Audience
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory, may_be_partial
@@ -340,13 +341,16 @@ class Holders:
         network = self._services.network
         repairs = self._copies.repairs
 
+        def is_half_joined() -> bool:
+            return self._is_interrupted(replica.name) and not was_ready(self._services.storage, replica.name)
+
         def is_fetched() -> bool:
             replica.writer.check_open()
             if network.joining.awaits("required member"):
                 return False
             if not network.joining.may_be_alone and self.misses_insiders(replica.name):
                 return False
-            if self._announcers(replica.name) or self._is_interrupted(replica.name) or repairs.suppliers(replica):
+            if self._announcers(replica.name) or is_half_joined() or repairs.suppliers(replica):
                 return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
@@ -358,7 +362,7 @@ class Holders:
         holding = self.holdings.get(replica.name)
         works_offline = holding is None and self._services.has_disk and network.joining.may_be_alone
         announcers = self._announcers(replica.name) or repairs.suppliers(replica)
-        is_awaited = announcers or self._is_interrupted(replica.name)
+        is_awaited = announcers or is_half_joined()
         if works_offline and network.joining.state == "unreached" and not is_awaited:
             return
         missing = announcers if holding is None else holding.awaited() or announcers

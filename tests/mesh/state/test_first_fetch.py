@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-from gossamer import SpaceNotReady
+from gossamer import Node, SpaceNotReady
+from mesh.core.stored_members import has_data
+from mesh.state.base import records
 from sim import World
 from sim.node import SimNode
+from tests import inside
 
 BATCHES = 6
 BYTES_PER_S = 60_000  # so a batch takes about a second
@@ -187,3 +191,43 @@ def test_a_first_fetch_continues_after_a_restart_and_ends_once() -> None:
         device.restart()
         assert is_ready_when_cut_at(BATCHES + 1)
         assert len(device.node.space("shop").live_keys()) < 2 * BATCHES
+
+
+@pytest.mark.parametrize("before", ["nothing", "ready", "ready in another space", "ready and dropped"])
+def test_only_a_space_that_was_ready_starts_offline_after_an_interrupted_fetch(before: str) -> None:
+    with World(1) as world:
+        office, device = world.spawn(2)
+        device.node.space("shop").counter("sales").increment()
+        world.run_for(5)
+        if before != "nothing":
+            world.run_in(device, device.node.space("shop2" if "another" in before else "shop").ready())
+        if "dropped" in before:
+            world.run_in(office, office.node.drop_space("shop"))
+        world.run_for(5)
+        marks = {key for _, key, _ in device.machine.disk.intact()}
+        assert (records.ready_key("shop") in marks) == (before == "ready")
+        device.crash()
+        fill(world, office, None)
+        world.bandwidth(BYTES_PER_S)
+        device.restart()
+        world.run_until(lambda: "0" in device.node.space("shop").live_keys(), within=90)
+        lose(world, office, device)
+        with pytest.raises(SpaceNotReady):  # this run knows what was announced
+            world.run_in(device, device.node.space("shop").ready(20))
+        for _ in range(2):
+            device.crash()
+            device.restart()
+            space = device.node.space("shop")
+            if before == "ready":
+                world.run_in(device, space.ready(20))
+            else:
+                with pytest.raises(SpaceNotReady):
+                    world.run_in(device, space.ready(20))
+            replica = inside.replica(space)
+            assert replica.services.network.is_unfinished(replica.name), "the command would export it as complete"
+
+
+def test_a_node_that_was_only_ready_has_no_data_that_pairing_would_merge(tmp_path: Path) -> None:
+    with Node("till", data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
+        node.space().ready()
+    assert not has_data(tmp_path)

@@ -75,7 +75,8 @@ def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
     parts, head = pieces.split(records.UNDONE, log.key, state.doc.snapshot(), state.host.entropy)
     # In one commit, or a crash could leave the base without the records that show it to be another history.
     # The document reads its blocks until it is replaced.
-    spare = (*records.REJECTED, records.FORKS, records.ENDS, records.BLOCKS, records.DELTAS, records.SPARE)
+    of_blocks = (records.BLOCKS, records.DELTAS, records.SPARE)
+    spare = (*records.REJECTED, *of_blocks, records.FORKS, records.ENDS, records.HINTS)
     yield Write([*parts, head], records.stream_ranges(state.name, spare=spare))
     first = log.unchecked.shared + 1 if log.unchecked else 1
     text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"

@@ -41,7 +41,7 @@ DISPENSABLE = frozenset(
         records.ABSENT,
         "deltas",
         "known",  # addresses of members
-        "meta",
+        records.HINTS,
     )
 )
 OF_SPACES = (records.BASE, records.FRAMES, HOLES)

@@ -1,4 +1,8 @@
-"""Stores which spaces are only partly on this disk, so that their first fetch continues after a restart."""
+"""Stores which spaces are only partly on this disk, so that their first fetch continues after a restart.
+
+The only writer of a space has its first fetch when another node writes, which can be years after it has joined. Such a
+node must still start offline, so the disk also records for which spaces ``ready`` has returned.
+"""
 
 from __future__ import annotations
 
@@ -27,3 +31,15 @@ def store_unfinished(journal: Journal, stream: str, is_unfinished: bool) -> None
         journal.append([(records.STORE, key, NIL)], saved=nothing)
     else:
         journal.append([], [(records.STORE, key, key + b"\0")], saved=nothing)
+
+
+def was_ready(storage: Records, stream: str) -> bool:
+    """Whether ``ready`` has returned for ``stream`` on this disk. Releases before 0.7 did not record that."""
+    with suppress(StorageFault):
+        return storage.get(records.HINTS, records.ready_key(stream)) is not None
+    return False
+
+
+def store_ready(journal: Journal, stream: str) -> None:
+    # In a store, this record would count as the program's data, which pairing and the reports of damage protect.
+    journal.append([(records.HINTS, records.ready_key(stream), b"")], saved=nothing)
