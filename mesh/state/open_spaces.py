@@ -27,6 +27,7 @@ from mesh.state.base.unfinished_fetches import store_ready, was_ready
 from mesh.state.holders.directory import may_be_partial
 from mesh.state.holders.holders import STAY_NS, Holders
 from mesh.state.members.confirm import Confirmations
+from mesh.state.members.damage import Damage
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import LEVELS, Quorum
@@ -67,6 +68,7 @@ class OpenSpaces:
         decisions: Decisions,
         quorum: Quorum,
         confirmations: Confirmations,
+        damage: Damage,
     ) -> None:
         self._services = services
         self._replicas = replicas
@@ -77,6 +79,7 @@ class OpenSpaces:
         self._decisions = decisions
         self._quorum = quorum
         self._confirmations = confirmations
+        self._damage = damage
         self._spaces: dict[str, Space] = {}
         self._has_logged_early_export = False
         self._has_logged_offline = False
@@ -221,6 +224,9 @@ class OpenSpaces:
 
     def has_only_part(self, replica: Replica) -> bool:
         return self._holders.has_only_part(replica.name)
+
+    def has_lost_data(self, replica: Replica) -> bool:
+        return self._damage.affects(replica.title)
 
     def check_fetched(self, replica: Replica) -> None:
         """Raise or warn if the space is not fetched yet.

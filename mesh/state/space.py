@@ -54,6 +54,7 @@ class Replication(Protocol):
     async def ready(self, space: Space, timeout_s: float | None, disks: int) -> None: ...
     def awaits_repair(self, replica: Replica) -> bool: ...
     def has_only_part(self, replica: Replica) -> bool: ...
+    def has_lost_data(self, replica: Replica) -> bool: ...
     def check_fetched(self, replica: Replica) -> None: ...
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None: ...
 
@@ -353,9 +354,17 @@ class Space(Objects):
         """Return this node's copy of all values, with their types, as readable JSON for ``restore``.
 
         Call it after ``ready``. Before that, a space with ``replicas`` raises ``SpaceNotReady``, also in ``restore``.
+        It logs a warning while the space has lost data to a damaged disk, until that is repaired or accepted.
         """
         self._replication.check_fetched(self._replica)
-        return self._doc.export()
+        text = self._doc.export()
+        if self._replication.has_lost_data(self._replica):
+            logger.warning(
+                "space %r has lost data to a damaged disk, so this export may be incomplete, and restoring it deletes "
+                "what it lacks: prefer another member or a backup, and run `gossamer check`",
+                self.name,
+            )
+        return text
 
     def restore(self, text: str | bytes) -> Restored:
         """Make the space equal to the result of an ``export``, as ``Document.restore`` does.

@@ -118,7 +118,14 @@ class Spaces:
 
         # The spaces that the program uses.
         self.opened = OpenSpaces(
-            services, replicas, self._replica, self.holders, self._decisions, self.quorum, self.confirmations
+            services,
+            replicas,
+            self._replica,
+            self.holders,
+            self._decisions,
+            self.quorum,
+            self.confirmations,
+            self.damage,
         )
 
         # What arrives from peers.

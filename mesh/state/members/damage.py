@@ -65,6 +65,10 @@ class Damage:
         loss = self.losses.get(losses.place_of_holes(replica.state.key, replica.state.base.holes))
         return loss is not None and not loss.is_open
 
+    def affects(self, space: str) -> bool:
+        """Whether ``space`` may lack data. It writes nothing, since a stopped node or a forked child may ask."""
+        return losses.may_lack(self._assess() if self._is_open else self.losses, space)
+
     def _assess(self) -> Losses:
         damaged = dict.fromkeys(self._services.storage.damaged())
         states = [replica.state for replica in self.replicas.values()]

@@ -285,6 +285,32 @@ def test_a_new_member_does_not_wait_for_what_its_source_has_lost():
         assert count == 200 - lost and seconds < 1.0
 
 
+@pytest.mark.parametrize("end", ["accepted", "repaired"])
+def test_each_export_warns_until_the_loss_ends(end, caplog):
+    def warns(space="main"):
+        caplog.clear()
+        a.node.space(space).export()
+        return "export may be incomplete" in caplog.text
+
+    with World(seed=1) as world:
+        (a, b), expected = with_sales(world, 2)
+        assert not warns()
+        b.crash()
+        rot_sales(a)
+        for _ in range(2):
+            restart(a)
+            find_damage(world, a)
+            assert sales_of(a) != expected
+            assert warns() and warns() and not warns("other")
+        if end == "accepted":
+            check(world, a, accepts=True)
+        else:
+            b.restart()
+            world.run_for(60.0)
+            assert sales_of(a) == expected
+        assert not warns()
+
+
 # -- on a real disk ----------------------------------------------------------------------------------------------------
 
 
