@@ -27,8 +27,8 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.hlc import WEAK_STAMPS
-from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
+from crdt.core.hlc import EXPANDED_STAMP, WEAK_STAMPS
+from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, key_for
 from crdt.core.path import Name
 from crdt.core.value import Value, pack, unpack
 from crdt.defaults.copies import excess
@@ -211,8 +211,26 @@ class StoredRecord:
             return shown
         if kind is None:  # removed, or a piece of a nested record that an earlier record with this id had
             shown = parent.child(path[-1], RegisterStore)
-            return None if shown is None or is_weak(shown) else shown
-        return next((store for store in parent.live(path[-1]) if not is_weak(store)), None)
+            return None if shown is None or self._is_weak(shown, path) else shown
+        return next((store for store in parent.live(path[-1]) if not self._is_weak(store, path)), None)
+
+    def _is_weak(self, store: Any, path: Keys) -> bool:
+        """Whether ``store`` has only weak writes, which the mark of ``path`` hides.
+
+        Without a wall clock, timestamps count from 1, so an actor's first ordinary change has ``EXPANDED_STAMP`` too.
+        Marks are never weak, so one with that timestamp is from such a change, and must not hide its actor's value.
+        Counting from 2 would not help stored documents, and ``from_value`` must write the same bytes in every release.
+        """
+        if not is_weak(store):
+            return False
+        actors = _actors_at_expanded_stamp(store)
+        if not actors or path not in self.parts:
+            return True
+        key, id = self.path
+        mark = self.doc.find((TABLE_MARKS + key, PARTS, id, key_for(list(path))), RegisterStore)
+        if mark is None or not mark.is_live():
+            mark = self.doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
+        return mark is None or actors.isdisjoint(_actors_at_expanded_stamp(mark))
 
     def _with_empty_parts(self, fields: dict[str, Value]) -> dict[str, Value]:
         """Add an empty value for each part that the marks list and ``fields`` lacks. Empty objects are invisible."""
@@ -223,6 +241,10 @@ class StoredRecord:
             if path and kind is not None and type(parent) is dict and path[-1] not in parent:
                 parent[path[-1]] = type(EMPTY[kind])()
         return fields
+
+
+def _actors_at_expanded_stamp(store: RegisterStore) -> set[int]:
+    return {dot & INDEX_MASK for dot, stamp, _ in store.writes if stamp == EXPANDED_STAMP}
 
 
 @lru_cache(SHAPES_CACHED)

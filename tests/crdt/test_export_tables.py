@@ -127,6 +127,40 @@ def test_an_app_reads_the_same_after_a_restore(seeds: range) -> None:
             assert doc.list("columns") == [*expected[-1], "last"], seed
 
 
+def test_none_that_won_over_a_concurrent_dict_is_restored_as_the_first_change() -> None:
+    """From seed 37 above. Without a wall clock, the first change has the timestamp of a weak write."""
+    ann, bob, empty = apart("ann", "bob", "empty")
+    expected = Card("", 0, "", set(), [], None)
+    for doc, card in ((ann, empty_card()), (bob, expected)):
+        doc.counter("hits").increment()
+        doc.table("cards", Card)["a"] = card
+    meet(ann, bob)
+    empty.restore(ann.export())
+    assert empty.table("cards", Card)["a"] == ann.table("cards", Card)["a"] == expected
+    assert empty.export() == ann.export()
+
+
+@SEEDS
+def test_a_record_that_is_edited_in_the_first_change_reads_like_a_plain_object(seeds: range) -> None:
+    for seed in seeds:
+        rng = random.Random(seed)
+        ann, bob, empty = apart("ann", "bob", "empty")
+        cards = ann.table("cards", Card)
+        expected = rng.choice((empty_card, full_card))()
+        for _ in range(3):
+            with ann.transaction():
+                if "a" not in cards:
+                    cards["a"] = expected
+                for edit_seed in rng.sample(range(1000), 6):
+                    edit(expected, random.Random(edit_seed))
+                    with cards.edit("a") as card:
+                        edit(card, random.Random(edit_seed))
+            meet(ann, bob)
+            empty.restore(ann.export())
+            for doc in (ann, bob, empty):
+                assert dict(doc.table("cards", Card)) == {"a": expected}, seed
+
+
 def test_restored_records_stay_whole_or_absent_beside_concurrent_writes() -> None:
     ann, bob = apart("ann", "bob")
     cards = ann.table("cards", Card)
