@@ -28,7 +28,8 @@ from gossamer.bench.table import Line, show
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
 SELF = (sys.executable, "-P", __file__)
-RELEASE = "e917dea"  # the commit of 0.5
+RELEASE = "2df2211"  # the commit of 0.6
+SPEED_MIN = 0.9  # times that of the release, to allow for noise
 TURNS = 3
 ROUND_TRIP_S = 0.02
 BLOB_BYTES = 48 << 20
@@ -137,7 +138,13 @@ def main(release: str = RELEASE) -> None:
     times, pool_times = asyncio.run(job_times())
     pool = "ProcessPoolExecutor"
     lines = [
-        Line("a put over a 20 ms round trip", rates, "MB/s", beside={release: median(their_rates)}, times={release: 3}),
+        Line(
+            "a put over a 20 ms round trip",
+            rates,
+            "MB/s",
+            beside={release: median(their_rates)},
+            times={release: SPEED_MIN},
+        ),
         Line("call_each", times, "s", beside={pool: median(pool_times)}, times={pool: 1 / 1.2}),
     ]
     notes = [f"medians of {TURNS} turns: a blob of {BLOB_BYTES >> 20} MiB; {ITEMS} items of 1 s on {WORKERS} processes"]

@@ -30,14 +30,13 @@ from statistics import median
 from time import monotonic
 from typing import Any
 
-from bench.task_release import RELEASE, ROOT
+from bench.task_release import RELEASE, ROOT, SPEED_MIN
 from gossamer.bench.table import Line, show
 
 WORKER = Path(__file__).with_name("many_worker.py")
 WAYS = ("discovery", "address")
 WRITE_LIMIT_S = 30.0
 ANSWER_S = 120.0  # beyond the limit of a request, for a worker whose loop stalls
-CPU_RATIO_MIN = 2.0
 
 # The label and the unit of each figure. Joining includes the time to settle, so that postponed work counts too.
 FIGURES = {
@@ -200,7 +199,7 @@ def lines_of(way: str, ours: list[Figures], theirs: list[Figures], release: str)
         other = rounds(theirs, name)
         if own and (has_own_network or name not in OF_KERNEL):
             beside = {release: median(other)} if other else {}
-            times = {release: CPU_RATIO_MIN} if other and name == "met_cpu" else {}
+            times = {release: SPEED_MIN} if other and name == "met_cpu" else {}
             at_most = 0 if name in FAILURES else None
             lines.append(Line(f"by {way}: {label}", own, unit, at_most=at_most, beside=beside, times=times))
     return lines

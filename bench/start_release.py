@@ -25,14 +25,14 @@ from typing import Any, NamedTuple
 from gossamer.bench.table import Line, show
 
 ROOT = Path(__file__).parents[1]
-RELEASE = "e917dea"  # the commit of 0.5
+RELEASE = "2df2211"  # the commit of 0.6
 TURNS = 5
 REST_S = 1.0  # by then discovery has loaded what it needs
 FIGURES = (  # with the unit, and how many times as good as the release each should be
-    ("from python to a first write", "ms", 1.25),
-    ("the same, after joining a member", "ms", 1.25),
-    ("idle memory", "MB", 1.11),
-    ("the same, with a link", "MB", 1.11),
+    ("from python to a first write", "ms", 0.9),
+    ("the same, after joining a member", "ms", 0.9),
+    ("idle memory", "MB", 0.95),
+    ("the same, with a link", "MB", 0.95),
 )
 
 # It is not a function of this file, whose imports would be measured too.

@@ -24,10 +24,9 @@ from mesh import Agent, Node, TaskContext
 
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
-RELEASE = "e917dea"  # the commit of 0.5
+RELEASE = "2df2211"  # the commit of 0.6
 TURNS = 5
 SHORT, IN_FLIGHT, STEPPED = 3000, 300, 200
-RATE_MIN = 1.15  # times that of the release
 SPEED_MIN = 0.9  # times that of the release; turns differ by about a tenth
 
 
@@ -112,7 +111,7 @@ def main(release: str = RELEASE) -> None:
             *([*turn(ROOT), *turn(Path(tree))] for _ in range(TURNS)), strict=True
         )
     lines = [
-        Line("short tasks", rates, "/s", beside={release: median(their_rates)}, times={release: RATE_MIN}),
+        Line("short tasks", rates, "/s", beside={release: median(their_rates)}, times={release: SPEED_MIN}),
         Line("a task of three steps", times, "ms", beside={release: median(their_times)}, times={release: SPEED_MIN}),
     ]
     notes = [f"medians of {TURNS} turns: {SHORT:,} short tasks, {IN_FLIGHT} at a time; {STEPPED} others, one at a time"]
