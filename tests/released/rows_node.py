@@ -7,7 +7,9 @@ import asyncio
 import json
 import sys
 from dataclasses import asdict, dataclass, field
+from unittest.mock import patch
 
+from crdt.engine.creations import Creations
 from gossamer import Node, NodeConfig, StateConfig
 
 TROUBLE = ("SpaceStalled", "PeerMisbehaved", "StateDiverged")
@@ -43,12 +45,15 @@ class Shop:
     async def create(self, space: str, replicas: int) -> None:
         await self.node.space(space, replicas=replicas).ready()
 
-    async def store(self, space: str, sales: dict[str, dict]) -> None:
-        """Store these sales, and a basket with the cents of each tenth."""
-        self.sales(space).update({id: Sale(**fields) for id, fields in sales.items()})
+    async def store(self, space: str, sales: dict[str, dict]) -> bool:
+        """Store these sales, and a basket with the cents of each tenth. Return whether the sales were packed."""
+        doc = self.node.space(space)._doc
+        with patch.object(doc, "on_change", wraps=doc.on_change) as on_change:
+            self.sales(space).update({id: Sale(**fields) for id, fields in sales.items()})
         baskets = {id: Basket([fields["cents"], 1]) for id, fields in list(sales.items())[::10]}
         self.node.space(space).table("baskets", Basket).update(baskets)
         await self.node.space(space).flush()
+        return any(type(call.args[0].what.ops) is Creations for call in on_change.call_args_list)
 
     async def delete(self, space: str, ids: list[str]) -> None:
         for id in ids:
@@ -71,7 +76,7 @@ class Shop:
 
         state = inside.replica(self.node.space(space)).state
         formats = sorted({block.format for block in blocks_in(state.base.blocks.maps)})
-        return {"formats": formats, "last_packed": state.own.last_packed, "floor": state.own.floor.seq}
+        return {"formats": formats, "floor": state.own.floor.seq}
 
 
 async def main(name: str, compacts: str, *addresses: str) -> None:

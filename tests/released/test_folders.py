@@ -1,4 +1,4 @@
-"""A member of the previous release keeps and releases the blobs of folders, which it does not know."""
+"""A member of the previous release keeps and releases the blobs of the folders that the checkout pushes."""
 
 import json
 from contextlib import ExitStack

@@ -1,4 +1,4 @@
-"""Real nodes of the previous release and of the checkout share large tables, which only the checkout stores as rows."""
+"""Real nodes of the previous release and of the checkout share large tables, in the log and in blocks."""
 
 import json
 import os
@@ -14,6 +14,7 @@ from tests.released.test_going_back import WAIT_S, until
 pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.timeout(900)]
 
 COUNT = 1500  # enough to be stored in blocks
+FORMAT = 6  # of those blocks, in both releases
 
 
 class Mesh:
@@ -27,8 +28,8 @@ class Mesh:
         self.expected = {}
         self.batches = 0
 
-    def start(self, name, *, is_old, compacts=True, joins=True):
-        addresses = [address for other in self.processes if joins for address in self.ask(other, "addresses")]
+    def start(self, name, *, is_old, compacts=True):
+        addresses = [address for other in self.processes for address in self.ask(other, "addresses")]
         environment = {key: value for key, value in os.environ.items() if not key.startswith("GOSSAMER_")}
         environment |= {"XDG_STATE_HOME": str(self.folder), "PYTHONPATH": "" if is_old else str(HERE.parents[1])}
         python = self.previous_python if is_old else sys.executable
@@ -42,7 +43,7 @@ class Mesh:
         )
         self.processes[name] = self.exits.enter_context(process)
         self.exits.callback(process.kill)
-        self.ask(name, "meet", len(self.processes) if joins else 1)
+        self.ask(name, "meet", len(self.processes))
 
     def stop(self, name):
         process = self.processes.pop(name)
@@ -66,20 +67,16 @@ class Mesh:
         self.batches += 1
         ids = [f"{number * 7919 % count} of {self.batches}" for number in range(count)]
         sales = {id: {"till": name, "cents": cents, "note": None} for cents, id in enumerate(ids)}
-        self.ask(name, "store", space, sales)
+        is_packed = self.ask(name, "store", space, sales)
+        assert is_packed, f"{name} does not pack records, although both releases read them"
         sales[ids[0]] = {"till": "é", "cents": -1, "note": "edited"}
         self.ask(name, "store", space, {ids[0]: sales[ids[0]]})
         self.ask(name, "delete", space, [ids[1]])
         del sales[ids[1]]
         self.expected.setdefault(space, {}).update(sales)
 
-    def packs(self, name):
-        before = self.ask(name, "stored", "main")["last_packed"]
-        self.write(name, 3)
-        return self.ask(name, "stored", "main")["last_packed"] > before
-
-    def await_formats(self, name, formats, space="main"):
-        until(lambda: self.ask(name, "stored", space)["formats"] == formats)
+    def await_blocks(self, name, space="main"):
+        until(lambda: self.ask(name, "stored", space)["formats"] == [FORMAT])
 
     def agree(self, space="main"):
         until(lambda: len({self.ask(name, "digest", space) for name in self.processes}) == 1)
@@ -93,26 +90,19 @@ def mesh(tmp_path, previous_python):
         yield Mesh(tmp_path, exits, previous_python)
 
 
-@pytest.mark.parametrize("remedy", ["upgrade", "retire"])
-def test_packing_waits_for_a_member_that_was_there_from_the_start(mesh, remedy):
+def test_a_member_that_was_there_from_the_start_shares_rows_and_is_upgraded(mesh):
     mesh.start("old", is_old=True)
     mesh.write("old", COUNT)
     mesh.start("new", is_old=False)
     mesh.agree()
     mesh.write("new", COUNT)
     mesh.agree()
-    assert not mesh.packs("new")
+    mesh.await_blocks("new")
 
     mesh.stop("old")
-    assert not mesh.packs("new")
-    if remedy == "upgrade":
-        mesh.start("old", is_old=False)
-    else:
-        mesh.ask("new", "retire", "old")
-    until(lambda: mesh.packs("new"))
-    mesh.agree()
-    for name in mesh.processes:
-        mesh.await_formats(name, [6])
+    mesh.write("new", 20)
+    mesh.start("old", is_old=False)
+    mesh.await_blocks("old")
     mesh.agree()
 
 
@@ -126,8 +116,10 @@ def test_a_member_joins_after_a_packed_load_and_brings_its_own_writes(mesh, spac
     if space == "partial":
         mesh.ask("new", "create", space, 2)
     mesh.write("new", COUNT, space)
-    mesh.await_formats("new", [6] if compacts else [], space)
-    assert mesh.ask("new", "stored", space)["last_packed"]
+    if compacts:
+        mesh.await_blocks("new", space)
+    else:
+        assert not mesh.ask("new", "stored", space)["formats"]
 
     mesh.start("old", is_old=True)
     mesh.agree(space)
@@ -139,7 +131,7 @@ def test_a_member_joins_after_a_packed_load_and_brings_its_own_writes(mesh, spac
     mesh.stop("new")  # so that the next one gets everything from the old release
     mesh.start("newer", is_old=False)
     mesh.agree(space)
-    mesh.await_formats("newer", [6], space)
+    mesh.await_blocks("newer", space)
 
 
 @pytest.mark.parametrize("is_retired", [False, True], ids=["awaited", "retired"])
@@ -151,7 +143,6 @@ def test_a_member_returns_after_a_load(mesh, is_retired):
     mesh.stop("old")
     if is_retired:
         mesh.ask("new", "retire", "old")
-    assert mesh.packs("new") == is_retired
     floor = mesh.ask("new", "stored", "main")["floor"]
     mesh.write("new", COUNT)
     until(lambda: mesh.ask("new", "stored", "main")["floor"] > floor + COUNT)
@@ -159,10 +150,9 @@ def test_a_member_returns_after_a_load(mesh, is_retired):
     mesh.agree()
     mesh.write("old", 20)
     mesh.agree()
-    assert not mesh.packs("new")
 
 
-def test_a_directory_of_the_previous_release_is_migrated_although_its_node_is_killed(mesh):
+def test_a_directory_of_the_previous_release_opens_although_its_node_is_killed(mesh):
     mesh.start("till", is_old=True)
     mesh.write("till", 4 * COUNT)
     mesh.stop("till")
@@ -170,7 +160,7 @@ def test_a_directory_of_the_previous_release_is_migrated_although_its_node_is_ki
         mesh.start("till", is_old=False, compacts=False)
         mesh.kill("till")
     mesh.start("till", is_old=False, compacts=False)
-    mesh.await_formats("till", [6])
+    mesh.await_blocks("till")
     mesh.agree()
     mesh.start("old", is_old=True)  # an earlier digest would not do, since garbage collection advances the clock
     mesh.agree()
