@@ -1,14 +1,18 @@
-"""A node whose fault was removed works as before."""
+"""Forged snapshots reach the checks of their receivers, and a node whose fault was removed works as before."""
 
 from __future__ import annotations
 
 from itertools import permutations
+from random import Random
 from typing import Any, get_args
 
 import pytest
 
+from mesh.base.messages import BLOCK_DATA_BYTES
+from mesh.state.intake.authorization import Authorization
 from sim import World
 from sim.chaos.byzantine import AGAINST_RIGHTS, Manner, corrupt, swap
+from sim.scenarios.rights import invited
 
 
 class WithMethod:
@@ -51,3 +55,33 @@ def test_a_node_that_is_honest_again_serves_a_new_member(manner: Manner) -> None
         fault.remove()
         (new,) = world.spawn(1)
         world.run_until(lambda: new.node.counter("n").value == 1, within=10.0)
+
+
+SIZES = pytest.mark.parametrize("size", [1, 4 * BLOCK_DATA_BYTES], ids=["in the offer", "in chunks"])
+
+
+@SIZES
+def test_the_rewritten_snapshot_of_a_writer_is_joined(world: World, size: int) -> None:
+    honest, liar = world.spawn(2)
+    honest.node.register("r").set(Random(1).randbytes(size))
+    world.run_for(2.0)
+    with corrupt(world, liar, "rewrite"):
+        world.run_until(lambda: "rewritten" in honest.node.space().value, within=5.0)
+
+
+@SIZES
+@pytest.mark.parametrize("is_guarded", [True, False])
+def test_only_the_check_of_its_sender_stops_a_smuggled_snapshot(monkeypatch, size: int, is_guarded: bool) -> None:
+    if not is_guarded:
+        monkeypatch.setattr(Authorization, "believes", lambda *_: True)
+    with World(0) as world:
+        honest, liar = invited(world, honest="writer", liar="reader")
+        honest.node.register("r").set(Random(1).randbytes(size))
+        world.run_for(2.0)
+        with corrupt(world, liar, "overstep"):
+            liar.node.counter("n").increment()
+            honest.node.flag("f").enable()
+            world.run_for(1.0)
+            with corrupt(world, liar, "smuggle"):
+                world.run_for(3.0)
+        assert ("n" in honest.node.space().value) != is_guarded

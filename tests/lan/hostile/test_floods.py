@@ -109,16 +109,31 @@ def _shuffles(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
         yield encode(m.Shuffle(contacts, False))
 
 
-@flood("snapshot parts")
-def _parts(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
+@flood("snapshot offers")
+def _offers(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
     for number in itertools.count():
-        yield encode(m.SnapshotPart(f"s{number % 50}", number, 0, 65535, bytes(m.CHUNK_BYTES_MAX)))
+        chunks = [(rng.randbytes(16), 1000) for _ in range(m.OFFERED_CHUNKS_MAX)]
+        yield encode(m.SnapshotOffer(f"s{number % 50}", b"", chunks))
+
+
+@flood("snapshot data")
+def _data(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
+    yield encode(m.SnapshotOffer("main", b"", [(bytes(16), m.CHUNK_BYTES_MAX)]))
+    for number in itertools.count():
+        yield encode(m.BlockData("main", number, 0, bytes(m.BLOCK_DATA_BYTES)))
+
+
+@flood("block requests")
+def _requests(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
+    for number in itertools.count():
+        yield encode(m.BlockRequest("main", number, [rng.randbytes(16)] * m.REQUESTED_BLOCKS_MAX))
+        yield encode(m.SnapshotDone(f"s{number}", True))
 
 
 @flood("snapshots of nothing")
 def _nothing(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
     for number in itertools.count():
-        yield encode(m.SnapshotPart(f"s{number % 3000}", number, 0, 1, rng.randbytes(200)))
+        yield encode(m.SnapshotOffer(f"s{number % 3000}", rng.randbytes(200), []))
 
 
 @flood("evidence of nothing")

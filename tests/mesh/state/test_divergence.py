@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from crdt import Document
-from mesh.base.messages import CHUNK_BYTES_MAX, SnapshotPart, StateAsk, StateHash
+from mesh.base.messages import CHUNK_BYTES_MAX, StateAsk, StateHash
 from mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateRepaired
+from mesh.state.disk.pieces import PieceReader
 from mesh.state.replica.compaction import checkpoints
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.repair import forced_compaction
@@ -153,8 +154,7 @@ def claim(victim: Peer, liar: Peer, size: int) -> bytes:
 
 def send_forged(liar: Peer, victim: Peer, stubs: Any, state: bytes) -> None:
     raw = bytes(Snapshot("main", stubs, state).seal(liar.identity, liar.mesh))
-    assert len(raw) <= CHUNK_BYTES_MAX
-    inside.receive(victim.spaces, liar.id, SnapshotPart("main", 1, 0, 1, raw))
+    liar.table.send_snapshot(liar, victim.id, "main", PieceReader(raw))
     victim.env.run_for(1.0)
 
 
@@ -214,7 +214,7 @@ def test_two_histories_in_snapshots_are_reported_and_stay() -> None:
             lie = Document(str(frame.origin))
             lie.register("k").set(victim.name)
             raw = Snapshot("main", {frame.origin: frame}, lie.snapshot()).seal(identity, mesh)
-            liar.inside.tunnel.post(victim.node.id, SnapshotPart("main", 1, 0, 1, bytes(raw)))
+            liar.inside.serving.send_snapshot(victim.node.id, "main", PieceReader(raw))
 
         for stamp, each in enumerate(honest, 1):
             world.run_in(liar, equivocate(each, stamp))

@@ -1,19 +1,23 @@
-"""Snapshots of other members: forged ones, and how much memory they take on their way."""
+"""Snapshots of other members: forged ones, and offers that are never completed."""
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
-from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart, SnapshotPull
+from mesh.base.messages import BLOCK_DATA_BYTES, BlockRequest, SnapshotOffer
 from mesh.base.wire import decode
 from mesh.protocol.facts import Dropped
-from mesh.state.intake.snapshot_parts import STALL_NS
+from mesh.protocol.reasons import DropReason
+from mesh.state.disk.pieces import PieceReader
+from mesh.state.intake.block_fetches import REQUESTS_AHEAD, STALL_NS
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import SECOND
 from mesh.transport.errors import PeerFault
 from mesh.transport.frame import parse, parse_stub
 from tests import inside
-from tests.mesh.state.bench import MESH, Peer, Table, slot_of, write
+from tests.mesh.state.bench import MESH, Peer, Table, pair, slot_of, write
 
 # -- hostile snapshots -----------------------------------------------------------------------------------------------
 
@@ -83,72 +87,39 @@ def test_a_stub_stands_for_its_frame() -> None:
     assert stub.stub() == frame.stub()
 
 
-# -- the parts that a member of 0.5 sends -----------------------------------------------------------------------------
+@pytest.mark.parametrize("size", [200, 20 * BLOCK_DATA_BYTES], ids=["in the offer", "in chunks"])
+def test_a_forged_snapshot_is_reported_however_it_arrives(size: int) -> None:
+    table, a, liar = pair()
+    forged = Snapshot("main", {}, Random(1).randbytes(size)).seal(a.identity, MESH)
+    table.send_snapshot(liar, a.id, "main", PieceReader(forged))
+    table.env.run_for(1.0)
+    ((peer, rule),) = a.faults
+    assert peer == liar.id and "sender" in rule
+    assert not a.spaces.arriving()
 
 
-def test_half_snapshots_hold_no_more_memory_than_one_whole_and_not_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A member that never ends its transfer held 256 MiB for as long as it was linked, each member as much again."""
-    monkeypatch.setattr("mesh.state.intake.snapshot_parts.TOGETHER_BYTES_MAX", 6 * CHUNK_BYTES_MAX)
-    table = Table()
-    a, b, c = (Peer(table, name) for name in "abc")
-    table.link_all()
-    for part in range(3):
-        for liar in (b, c):
-            inside.receive(a.spaces, liar.id, SnapshotPart("main", 7, part, 4, bytes(CHUNK_BYTES_MAX)))
-            assert inside.transfers(a.spaces).parts.size <= 6 * CHUNK_BYTES_MAX
-    assert Dropped("snapshots on their way", 1) in a.facts
-    assert a.spaces.arriving() and not a.spaces.arriving()
-    table.env.run_for(0.4 * STALL_NS / SECOND)
-    assert inside.transfers(a.spaces).parts
-    table.env.run_for(1.1 * STALL_NS / SECOND)
-    assert not inside.transfers(a.spaces).parts
-    inside.receive(a.spaces, b.id, SnapshotPart("main", 8, 0, 4, bytes(CHUNK_BYTES_MAX)))
-    assert not inside.transfers(a.spaces).parts, "for a minute nothing is begun with who never ended"
+# -- offers that are never completed ---------------------------------------------------------------------------------
 
 
-def test_no_more_is_pulled_while_the_disk_is_busy_with_what_came() -> None:
-    table = Table()
-    a, b = Peer(table, "a"), Peer(table, "b")
-    table.link_all()
-    first = PARTS_AHEAD // 2 + PARTS_AHEAD
-    for part in range(first):
-        inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
-    transfer = inside.transfers(inside.transfers(a.spaces).parts)[b.id]
-    assert transfer.granted == first
-    table.env.run_for(0.1)
-    assert transfer.granted == first + PARTS_AHEAD and not transfer.unwritten and not a.faults
+def with_silent_peer() -> tuple[Table, Peer, Peer]:
+    table, a, liar = pair()
+    liar.dead = True  # it stays linked, and answers no request
+    return table, a, liar
 
 
-def test_a_snapshot_is_pulled_and_who_sends_more_than_that_is_at_fault() -> None:
-    table = Table()
-    a, b = Peer(table, "a"), Peer(table, "b")
-    table.link_all()
+def offer_invented(victim: Peer, liar: Peer, stream: str = "main") -> None:
+    chunks = [(number.to_bytes(16), BLOCK_DATA_BYTES) for number in range(40)]
+    inside.receive(victim.spaces, liar.id, SnapshotOffer(stream, b"", chunks))
+
+
+def test_few_chunks_are_requested_ahead_and_a_silent_peer_is_given_up() -> None:
+    table, a, liar = with_silent_peer()
     table.carried.clear()
-
-    def pulls() -> list[int]:
-        kinds = [decode(a.id, raw) for raw in table.carried if raw[:1] != b"\x01"]
-        return [each.parts for each in kinds if isinstance(each, SnapshotPull)]
-
-    for part in range(PARTS_AHEAD // 2):
-        inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
-    assert pulls() == [PARTS_AHEAD // 2 + PARTS_AHEAD]
-    for part in range(PARTS_AHEAD // 2, 20):
-        table.env.run_for(0.05)
-        inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
-    assert pulls()[-1] == 20 + PARTS_AHEAD and not a.faults
-    inside.transfers(inside.transfers(a.spaces).parts)[b.id].granted = 20
-    inside.receive(a.spaces, b.id, SnapshotPart("main", 7, 20, 40, b"x"))
-    assert a.faults == [(b.id, "snapshot parts must be sent as requested")]
-    inside.receive(a.spaces, b.id, SnapshotPart("main", 8, 0, 65535, b"x"))
-    assert len(a.faults) == 2 and not inside.transfers(a.spaces).parts
-
-
-def test_a_transfer_that_crawls_is_given_up() -> None:
-    table = Table()
-    a, b = Peer(table, "a"), Peer(table, "b")
-    table.link_all()
-    for part in range(7):
-        inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
-        table.env.run_for(5.0)
-    assert not inside.transfers(a.spaces).parts
-    assert Dropped("a snapshot that came too slowly", 1) in a.facts
+    offer_invented(a, liar)
+    table.env.run_for(0.9 * STALL_NS / SECOND)
+    sent = [decode(a.id, raw) for raw in table.carried]
+    assert sum(len(message.digests) for message in sent if isinstance(message, BlockRequest)) == REQUESTS_AHEAD
+    assert a.spaces.arriving() == [liar.id]
+    table.env.run_for(0.7 * STALL_NS / SECOND)
+    assert not a.spaces.arriving()
+    assert Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1) in a.facts
