@@ -4,7 +4,7 @@ This is the part of ``mesh/compat`` that ``transport`` needs, since it imports n
 """
 
 UPGRADE_PATH = (
-    "only consecutive releases can share a mesh. From 0.4, upgrade all members through 0.5. From any release, you "
+    "only consecutive releases can share a mesh. From 0.5, upgrade all members through 0.6. From any release, you "
     "can also stop all and upgrade all"
 )
 UPGRADE_FOR_REPLICAS = "an invitation for replicas needs 0.4 or later on all members: upgrade or retire the others"

@@ -107,7 +107,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
 
     @property
     def is_packed(self) -> bool:
-        """Whether it creates records in the packed form, which release 0.5 cannot read."""
+        """Whether it creates records in the packed form."""
         return type(self.what.ops) is Creations
 
     @property

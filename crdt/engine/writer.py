@@ -60,7 +60,7 @@ class DocumentWriter(Tree):
         self.guard: Callable[[], None] | None = None  # rejects a local change by raising
         self.is_deleting = False  # for the guard: the change that begins only deletes
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
-        self.may_pack: Callable[[], bool] | None = None  # whether all replicas can read ``PackedCreations``
+        self.may_pack = False  # whether one change may create many records, as ``PackedCreations``
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # the count of applied operations, by actor number
         self._history: History | None = History() if keep_history else None

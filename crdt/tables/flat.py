@@ -189,7 +189,7 @@ def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], pla
     fields = tuple(plains[0])
     rows = _rows(plains[: len(ids)])
     count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
-    if count and doc.may_pack is not None and doc.may_pack():
+    if count and doc.may_pack:
         page_if_large(doc, key, count)
         _create(doc, PackedCreations(key, fields, lists, ids[:count], rows[:count]), is_packed=True)
         return count

@@ -12,7 +12,7 @@ import msgspec
 from mesh.control.extension import ClientsExtension
 from mesh.core.control_request import ControlQuery, ControlStream
 from mesh.core.extension import Context
-from mesh.core.membership import Member
+from mesh.core.membership import PROTOCOL_VERSION, Member
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
@@ -26,7 +26,7 @@ class Changes(msgspec.Struct):
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
     ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
     ``is_revoked``: this member is, so that its data is out of date.
-    ``is_legacy``: always False. A client of protocol 4 refuses a member that leaves it out.
+    ``version``: that of this member's protocol. Releases up to 0.6 leave it out.
     """
 
     members: dict[str, Member | None]
@@ -34,12 +34,7 @@ class Changes(msgspec.Struct):
     stronger: list[str] = []
     is_outside: bool = False
     is_revoked: bool = False
-    is_legacy: bool = False
-
-    @property
-    def is_outdated(self) -> bool:
-        """Whether the sender is too old for this client. Before protocol 4, members have no machine."""
-        return any(member is not None and not member.machine for member in self.members.values())
+    version: int = 0
 
 
 def to_plain(value: Any) -> Any:
@@ -89,7 +84,8 @@ class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
 
 def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
     is_revoked = context.rights.guard is not None and context.rights.guard.is_out
-    return Changes(members, agents, _stronger(context), context.rights.sees_less_than_caller(), is_revoked)
+    is_outside = context.rights.sees_less_than_caller()
+    return Changes(members, agents, _stronger(context), is_outside, is_revoked, PROTOCOL_VERSION)
 
 
 def _stronger(context: Context) -> list[str]:

@@ -110,8 +110,6 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
 class Sql(SqlQuery, ControlStream, frozen=True, tag="sql"):
     """One result of a statement, in parts."""
 
-    is_new = True
-
     tables: tuple[GivenTable, ...] = ()
     after: tuple[str, int] | None = None
 

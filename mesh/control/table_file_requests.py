@@ -182,10 +182,7 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
 
 
 class UpdateTable(ImportTable, frozen=True, tag="table-update"):
-    """Like an import, but a record that exists gets only the fields ``to_write``.
-
-    It is a request of its own, because a node of 0.5 would ignore a new option, and replace the records.
-    """
+    """Like an import, but a record that exists gets only the fields ``to_write``."""
 
     is_update = True
 

@@ -218,8 +218,6 @@ class WatchTable(TableRead, ControlStream, frozen=True, tag="table-watch"):
 class FindLacking(TableRead, ControlStream, frozen=True, tag="table-lacking"):
     """A stream of the records that do not store the key ``field``: some at a time, by id."""
 
-    is_new = True
-
     field: Key
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
@@ -341,8 +339,6 @@ class RevertChange(TableWrite, frozen=True, tag="table-revert"):
 class ExpireRecords(TableWrite, frozen=True, tag="table-expire"):
     """Remove the records before an id, or with ``is_time`` before a time in ISO 8601. The result is their number."""
 
-    is_new = True
-
     before: Key
     is_time: bool = False
 
@@ -358,8 +354,6 @@ class ExpireRecords(TableWrite, frozen=True, tag="table-expire"):
 
 class FillField(TableWrite, frozen=True, tag="table-fill"):
     """Store these values by id under the key ``field``, where that is still missing. The result is their number."""
-
-    is_new = True
 
     field: Key
     values: dict[str, Any]
@@ -403,8 +397,6 @@ class WriteBatch(TableWrite, frozen=True, tag="table-batch"):
 
     The result is None. If a record does not exist, it is the index of that write, and nothing is written.
     """
-
-    is_new = True
 
     others: list[Target]
     writes: list[BatchWrite]

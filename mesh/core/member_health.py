@@ -22,7 +22,6 @@ from mesh.state.positions import LogPositions
 from mesh.transport.identity import NodeId
 
 LAG = "mesh/lag"  # a request with ``Heads``; see ``Lags._answer``
-LAG_SINCE = 5  # the first version of the protocol with that request
 ANSWER_S = 3.0  # the lag of a member that takes longer is unknown
 ANSWER_RTTS = 10  # are added to that, since a request waits behind the backlog of a slow link
 ANSWER_MAX_S = 15.0
@@ -93,7 +92,7 @@ class Lags:
                 lags[context.id] = max(lags.get(context.id, 0), own_lag)
 
         others = [member for member in context.node.members() if member.state == "alive" and member.id != context.id]
-        await asyncio.gather(*(ask(member) for member in others if context.peers[member.id].version >= LAG_SINCE))
+        await asyncio.gather(*(ask(member) for member in others))
         return lags
 
     async def _compare(self, member: NodeId, wait_s: float) -> tuple[int, int]:

@@ -23,6 +23,7 @@ from mesh.core.runtime import Runtime
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberState, MemberView
 from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import PROTOCOL_VERSION as PROTOCOL_VERSION  # members report it to their clients
 from mesh.protocol.record import MemberRecord
 from mesh.state.disk.volume import disk_space
 from mesh.state.members.majority import shortfall

@@ -15,7 +15,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from mesh.protocol.record import PROTOCOL_VERSION, MemberRecord
+from mesh.protocol.record import MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # in a larger mesh, news and frames come in bursts and are batched
@@ -223,11 +223,6 @@ class MemberTable:
         """Whether ``node`` is known, and alive or suspect."""
         member = self._members.get(node)
         return member is not None and member.state.is_present
-
-    def is_up_to_date(self, node: NodeId) -> bool:
-        """Whether ``node`` is known to read all that this version of the protocol sends."""
-        member = self._members.get(node)
-        return member is not None and member.record.version >= PROTOCOL_VERSION
 
     def is_alive(self, node: NodeId) -> bool:
         """Whether ``node`` is alive and not suspected."""

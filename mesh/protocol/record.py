@@ -25,9 +25,9 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"  # covered by the signature, so that it is not valid for anything but a record
-PROTOCOL_VERSION = 5  # each release raises it, and sends its new forms once ``Quorum.older`` is empty
-OLDEST_VERSION = 4  # a node with an earlier one is outdated, and is refused
-RELEASES = {4: "0.5", 5: "0.6"}  # by the version of the protocol
+PROTOCOL_VERSION = 6  # each release raises it, and sends its new forms once ``Quorum.older`` is empty
+OLDEST_VERSION = 5  # a node with an earlier one is outdated, and is refused
+RELEASES = {4: "0.5", 5: "0.6", 6: "0.7"}  # by the version of the protocol
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 # The size of the caches of decoded and verified records, 8 MB at most. All nodes of a process share them, so a

@@ -15,7 +15,7 @@ The package uses these terms:
     floor     the position up to which a log is compacted; its head is the position up to which it is applied
     cut       one position in each log, as in a consistent cut
     block     a compressed range of a large map's entries, which is read from disk on demand
-    packed    of a change: one operation creates many records, which release 0.5 cannot read
+    packed    of a change: one operation creates many records
     spool     a buffer that moves to a file when it grows large
     visitor   a node without a disk; one that also has ``alone=False`` is a *guest*
     counted   of a member: confirmations and compactions take it into account (``members/quorum.py``)

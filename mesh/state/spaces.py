@@ -170,7 +170,6 @@ class Spaces:
             awaited=self.confirmations.awaited,
             count_holders=self._count_holders,
             has_ended=self.writers.has_ended,
-            may_pack=self.quorum.may_pack,
             name_of=self.quorum.name_of,
         )
 
@@ -284,7 +283,7 @@ class Spaces:
         for replica in self.of_program():
             for origin, log in replica.logs.items():
                 if origin.node in visitors and log.saved.seq and self.holders.may_report(origin.node, replica.name):
-                    self._services.reach(origin.node, self._reports.of([log]))
+                    self._reports.send(origin.node, [log])
 
     def keep(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         """Store records of another component with the next commit. A failed commit is retried."""
@@ -498,7 +497,7 @@ class Spaces:
     # -- what arrives from peers -------------------------------------------------------------------------------------
 
     def arriving(self) -> list[NodeId]:
-        """Return the peers whose data is received and not applied yet, or that have sent a part since the last call."""
+        """Return the peers whose data is received and not applied yet, or whose snapshot is being fetched."""
         senders = (replica.state.incoming.sender for replica in self._replicas.values())
         joining = [sender for sender in senders if sender is not None]
         return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.active_senders(), *joining)))
@@ -565,7 +564,6 @@ class Spaces:
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Notify the parts that the counted members may have changed, and that some ``came`` online."""
-        self.quorum.on_recount()
         self._member_count = 1 + len(self.quorum.counted())
         self.writers.members_changed(list(came))
         self._reports.members(came)

@@ -77,7 +77,7 @@ def spelled_out(change):
 
 def packing_document(name, log, disk):
     doc = Document(name, lambda: START_MS + len(log), log.append, keep_history=False)
-    doc.may_pack = lambda: True
+    doc.may_pack = True
     doc.pager.read = disk.__getitem__
     return doc
 

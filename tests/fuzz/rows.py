@@ -46,7 +46,7 @@ def _sales(first: int, count: int) -> dict[str, Sale]:
 
 def _writer(actor: str, log: list[Change]) -> Document:
     doc = Document(actor, lambda: NOW_MS + len(log), log.append)
-    doc.may_pack = lambda: True
+    doc.may_pack = True
     return doc
 
 

@@ -17,7 +17,6 @@ from mesh.base.messages import (
     Shuffle,
     SnapshotDone,
     SnapshotOffer,
-    SnapshotPart,
 )
 from mesh.base.wire import KindUnknown
 from mesh.base.wire import decode as decode_message
@@ -146,7 +145,7 @@ def messages() -> list[bytes]:
     said = [
         Rumour(node, 3, True, node, "timeout"), Shuffle([Contact(node, ["10.0.0.1:7", "[::1]:8"])], True),
         IHave([Have("main", origin, 9, bytes(16)), Have("x", origin, 1, bytes(16))]),
-        SnapshotPart("main", 1, 0, 2, b"data"), Send(b"\x01"), Post(b"lifelife", 1, 2, b"\xc0"),
+        Send(b"\x01"), Post(b"lifelife", 1, 2, b"\xc0"),
         SnapshotOffer("main", b"data", []), SnapshotOffer("main", b"", [(bytes(16), 9000), (b"d" * 16, 1)]),
         BlockRequest("main", 7, [bytes(16), b"d" * 16]), BlockData("main", 7, 0, b"data"), SnapshotDone("main", True),
     ]  # fmt: skip

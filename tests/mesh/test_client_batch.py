@@ -182,7 +182,8 @@ def test_a_batch_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
     assert shop.run(shop.products.get("x")).stock == 4
 
 
-def test_a_member_without_batches_is_named_with_the_remedy(world, monkeypatch):
+def test_a_member_without_a_new_request_is_named_with_the_remedy(world, monkeypatch):
+    monkeypatch.setattr("mesh.control.table_requests.WriteBatch.is_new", True)
     shop = Shop(world)
     known = requests.requests_in
     monkeypatch.setattr(requests, "requests_in", lambda modules: known(modules) | {"table-batch": None})

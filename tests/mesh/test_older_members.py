@@ -1,4 +1,4 @@
-"""``context.members.older()`` lists the members of the previous release. Here that is the node named "old"."""
+"""``context.members.older()`` lists the members of the previous release. Here their names begin with "old"."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ import pytest
 from mesh.core.extension import Extension
 from mesh.protocol import record, roster
 from mesh.state.members import older as stored
+from mesh.state.replica.model.replay import changes_of
+from mesh.transport.frame import parse
 from sim import SimNode, World
+from tests import inside
+from tests.mesh.state.format_5 import sales_in, some_sales
 
 
 class Asker(Extension):
@@ -22,7 +26,7 @@ def previous_release(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
-            patch.setattr(record, "PROTOCOL_VERSION", record.PROTOCOL_VERSION - (name == "old"))
+            patch.setattr(record, "PROTOCOL_VERSION", record.PROTOCOL_VERSION - name.startswith("old"))
             return record.sign(*arguments, name=name, **options)
 
     monkeypatch.setattr(roster, "sign", sign)
@@ -101,3 +105,24 @@ def test_a_newcomer_learns_the_releases_of_absent_members_from_a_report(world: W
     newcomer.node.counter("visits").increment()
     world.run_in(newcomer, newcomer.node.space().confirm("one"))
     assert older(newcomer) == [short_id]
+
+
+def test_a_member_of_the_previous_release_takes_no_absent_one_for_older_than_itself(world: World) -> None:
+    """Otherwise its undos would wait for that member."""
+    new, old = spawn(world, "new", "old")
+    old.crash()
+    restart(world, new)
+    (newcomer,) = spawn(world, "old-2")
+    newcomer.node.counter("visits").increment()
+    world.run_in(newcomer, newcomer.node.space().confirm("one"))
+    assert len(Asker.of(newcomer.node).context.members.voters()) == 2
+    assert older(newcomer) == []
+
+
+def test_a_member_of_the_previous_release_gets_packed_frames(world: World) -> None:
+    new, old = spawn(world, "new", "old")
+    sales_in(new.node.space()).update(some_sales(range(20)))
+    world.run_until(lambda: len(sales_in(old.node.space())) == 20)
+    log = inside.replica(new.node.space()).state.own
+    frames = inside.spaces(old.node).logs.frames_after(log.slot, 0, 1 << 20)
+    assert any(change.is_packed for raw in frames for change in changes_of(parse(raw), log.actor, {}))

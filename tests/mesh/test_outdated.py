@@ -1,13 +1,15 @@
-"""Nodes of releases before 0.5 are refused. Here a node's name gives its release: "old" is 0.4, "previous" is 0.5."""
+"""Nodes of releases before 0.6 are refused. Here a node's name gives its release: "old" is 0.5, "previous" is 0.6."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from gossamer import MeshUnreachable
+from mesh.control import mesh_requests, requests
 from mesh.core import membership
 from mesh.protocol import record, roster
 from sim import SimNode, World
@@ -15,7 +17,7 @@ from sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 
-WAY = "upgrade all members through 0.5. From any release, you can also stop all and upgrade all"
+WAY = "upgrade all members through 0.6. From any release, you can also stop all and upgrade all"
 
 
 def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
@@ -24,13 +26,13 @@ def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
 
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
-            patch.setattr(record, "PROTOCOL_VERSION", {old: 3, "previous": 4}.get(name, record.PROTOCOL_VERSION))
+            patch.setattr(record, "PROTOCOL_VERSION", {old: 4, "previous": 5}.get(name, record.PROTOCOL_VERSION))
             return record.sign(*arguments, name=name, **options)
 
     def receive(self: roster.Roster, *arguments: Any) -> Any:
         with monkeypatch.context() as patch:
             if self.table.name_of(self.me) == "previous":
-                patch.setattr(roster, "OLDEST_VERSION", 3)
+                patch.setattr(roster, "OLDEST_VERSION", 4)
             return on_records(self, *arguments)
 
     monkeypatch.setattr(roster, "sign", sign)
@@ -51,7 +53,7 @@ def test_an_outdated_node_is_refused_and_named_until_its_upgrade(world: World, m
     (old,) = world.spawn(names=["old"])
     world.run_for(1.0)
     for _ in range(5) if others else ():
-        world.run_in(old, old.node.send("new", "over the member of 0.5"))
+        world.run_in(old, old.node.send("new", "over the member of 0.6"))
         world.run_for(2.0)
     world.run_for(130.0)
     assert refused(new) == ["old"]
@@ -80,9 +82,15 @@ def test_an_outdated_member_that_is_only_remembered_blocks_nothing(world: World,
     assert world.run(new.node.blobs.delete(world.run(new.node.blobs.put(b"tea"))))
 
 
-def test_a_client_refuses_an_outdated_member(world: World, monkeypatch) -> None:
+@pytest.mark.parametrize("release", ["0.4", "0.5", "0.6"])
+def test_a_client_refuses_an_outdated_member(world: World, monkeypatch, release: str) -> None:
     member_of = membership.member_of
-    monkeypatch.setattr(membership, "member_of", lambda view: replace(member_of(view), machine=""))
+    requests_in = requests.requests_in
+    monkeypatch.setattr(mesh_requests, "PROTOCOL_VERSION", 0)
+    if release == "0.4":
+        monkeypatch.setattr(membership, "member_of", lambda view: replace(member_of(view), machine=""))
+    if release == "0.5":
+        monkeypatch.setattr(requests, "requests_in", lambda modules: {**requests_in(modules), "table-get-many": None})
     (old,) = start(world, 1, lambda agent: None)
-    with pytest.raises(MeshUnreachable, match=WAY):
+    with nullcontext() if release == "0.6" else pytest.raises(MeshUnreachable, match=f"wrong-version.*{WAY}"):
         connect(world, old)

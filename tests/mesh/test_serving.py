@@ -6,12 +6,11 @@ from collections import Counter
 
 import pytest
 
-from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD
 from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
-from mesh.core.serving import PULL_TIMEOUT_NS
-from mesh.protocol.record import PROTOCOL_VERSION
-from mesh.state.intake.snapshot_parts import SnapshotParts
+from mesh.core.snapshot_offers import UNUSED_NS
+from mesh.state.intake.block_fetches import REQUEST_BYTES_MAX, REQUESTS_AHEAD
+from mesh.state.intake.snapshot_transfers import SnapshotTransfers
 from mesh.transport.base import SECOND, Lane
 from mesh.transport.link import EstablishedLink
 from sim.convergence import converged
@@ -24,37 +23,31 @@ COMPACTING = NodeConfig(state=StateConfig(fold_frames=8, durable_every_s=0.3))
 def large(world: World) -> int:
     """One node with a compacted space of more than two windows; its snapshot's size."""
     (a,) = world.spawn(1, config=COMPACTING)
-    for number in range(3 * PARTS_AHEAD):
+    for number in range(24):
         a.node.register(f"r{number}").set(bytes(200 << 10))
         world.run_for(0.2)
     world.run_for(3.0)
-    return len(bytes(inside.spaces(a.node).logs.snapshot("main")))
+    return inside.replica(a.node.space()).state.base.size
 
 
-@pytest.mark.parametrize("offers_since", [PROTOCOL_VERSION, PROTOCOL_VERSION + 1], ids=["offered", "pulled"])
-def test_a_large_snapshot_comes_part_by_part(offers_since: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.core.serving.OFFERS_SINCE", offers_since)
+def test_a_large_snapshot_arrives_and_its_offers_end() -> None:
     with World(1) as world:
         size = large(world)
-        assert size > 2 * PARTS_AHEAD * CHUNK_BYTES_MAX
+        assert size > 2 * REQUESTS_AHEAD * REQUEST_BYTES_MAX
         b, c = world.spawn(2, config=COMPACTING)
         world.run_until(converged, within=20.0)
         assert b.node.space("main").digest() == c.node.space("main").digest()
-        serving = inside.serving(world.nodes[0].node)
-        assert all(queue.sending is None for queue in inside.queues(serving).values())
+        world.run_until(lambda: not inside.replica(world.nodes[0].node.space()).state.base.pins, within=1.0)
 
 
-def test_a_receiver_of_the_previous_release_that_does_not_pull_is_let_go_and_may_ask_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("mesh.core.serving.OFFERS_SINCE", PROTOCOL_VERSION + 1)
+def test_a_receiver_that_ignores_offers_may_ask_again(monkeypatch: pytest.MonkeyPatch) -> None:
     with World(2) as world:
         large(world)
         a = world.nodes[0]
         with monkeypatch.context() as deaf:
-            deaf.setattr(SnapshotParts, "take", lambda *_: None)
+            deaf.setattr(SnapshotTransfers, "_fetch_chunks", lambda *_: None)
             (b,) = world.spawn(1, config=COMPACTING)
-            world.run_for(3 * PULL_TIMEOUT_NS / SECOND)
+            world.run_for(3 * UNUSED_NS / SECOND)
             assert not b.node.space().value
         world.run_until(converged, within=60.0)
         assert inside.serving(a.node).waiting == 0

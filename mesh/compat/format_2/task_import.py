@@ -284,7 +284,7 @@ class TaskImport:
         """Drop all but the most advanced of ``records``. They are sorted oldest first, and the oldest wins a tie."""
         self._context.emit(TaskDuplicated(self._id))
         log.warning("the task %s was imported on both sides of a partition: check whether a step ran twice", self._id)
-        # Members of 0.5 choose among the records that 0.3 has made by this rule. Another choice could drop both.
+        # Members of 0.6 choose among the records that 0.3 has made by this rule. Another choice could drop both.
         migrated = [record for record in records if decode_head(record.header.head).is_migrated]
         migrated.sort(key=lambda record: not record.header.is_sealed)
         if len(migrated) > 1:

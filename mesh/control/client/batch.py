@@ -16,7 +16,6 @@ from crdt.tables.versions import saved_versions
 from mesh.control import table_requests as requests
 from mesh.control.client.table import ClientTable, TableMemory
 from mesh.core.blocking import live_object
-from mesh.core.control_request import NoSuchRequest
 from mesh.transport.errors import Misuse
 
 WRITES_MAX = 10_000  # the member does nothing else meanwhile, and finds a change too large only at its end
@@ -93,8 +92,7 @@ class ClientBatch:
     async def _commit(self) -> None:
         if not self._writes:
             return
-        with suppress(NoSuchRequest):  # that member lacks batches too, so the client takes another or names it
-            await self._dry_run()
+        await self._dry_run()
         first, *others = self._tables
         request = partial(requests.WriteBatch, others=[table._target() for table in others], writes=self._writes)
         failed = await first._write("batch", request)

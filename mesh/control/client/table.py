@@ -38,7 +38,6 @@ from mesh.control import table_requests as requests
 from mesh.control.client.connection import Attempt, Connection, member_of
 from mesh.control.client.table_watch import ClientTableWatch, plain_change
 from mesh.control.session import Lost
-from mesh.core.control_request import NoSuchRequest
 
 Other = TypeVar("Other")
 
@@ -355,10 +354,7 @@ class ClientTable(Generic[Record]):
         """Raise ``InvalidValue`` if the stored fields of an earlier model would hide one of these values."""
         if self._is_complete:
             return
-        try:
-            stored = await self._stored([*plains])
-        except NoSuchRequest:  # a member of 0.5 must still take the records
-            return
+        stored = await self._stored([*plains])
         converted = {id: plain for id, plain in stored.items() if self._is_converted(plain)}
         copy = self._copy_of(converted)
         for id in converted:
@@ -386,10 +382,7 @@ class ClientTable(Generic[Record]):
 
     async def _stored(self, ids: list[str]) -> dict[str, Value]:
         """Return the member's versions of these records by id, if they exist and have fields."""
-        if len(ids) == 1:  # members of 0.5 know this request too
-            found = dict(zip(ids, await self._read(partial(requests.GetRecord, id=ids[0])), strict=False))
-        else:
-            found = await self._read(partial(requests.GetRecords, ids=ids))
+        found = await self._read(partial(requests.GetRecords, ids=ids))
         return {id: plain for id, plain in found.items() if type(plain) is dict}
 
     def _copy_of(self, stored: dict[str, Value], copy: Document | None = None) -> Document:

@@ -26,7 +26,6 @@ ANSWER_S = 5.0  # guess: a member that takes longer is synchronised in the backg
 INFORM_S = ANSWER_S + 2.0  # the receiver fetches the catalog before it answers
 RETRY_S = 1.0  # doubles after each failure
 RETRY_S_MAX = 30.0
-FIRST_PROTOCOL = 5  # earlier members have no folders
 
 
 class Catalog:
@@ -57,7 +56,7 @@ class Catalog:
     def members(self) -> list[NodeId]:
         """The online members that keep a catalog. Scripts without a disk keep none."""
         peers = self._context.peers.values()
-        return [peer.id for peer in peers if peer.is_present and peer.has_disk and peer.version >= FIRST_PROTOCOL]
+        return [peer.id for peer in peers if peer.is_present and peer.has_disk]
 
     async def wait_for_push(self, name: str, other_than: Head | None) -> Head:
         while (head := self.get(name)) is None or head == other_than:

@@ -19,12 +19,10 @@ from mesh.extensions.blobs.download import Download
 from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_complete, tombstone
 from mesh.extensions.blobs.lookup import locate
-from mesh.extensions.blobs.names import LIST
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Bytes
 from mesh.extensions.blobs.upload import Upload
 from mesh.extensions.blobs.wire import COPIES, Extend, Header
-from mesh.extensions.folders.catalog import FIRST_PROTOCOL
 from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import OLD_BLOBS
@@ -75,11 +73,7 @@ class Contents:
 
     async def older_than(self, stamp: int) -> list[Header]:
         """The blobs that no push since ``stamp`` has put, on the members that answer."""
-        context = self._context
-        if any(peer.is_present and peer.version < FIRST_PROTOCOL for peer in context.peers.values()):
-            headers, _ = await list_all(context, LIST, BLOB)  # those members can only list all their blobs
-        else:
-            headers, _ = await list_all(context, OLD_BLOBS, f"{self.name}/{stamp}")
+        headers, _ = await list_all(self._context, OLD_BLOBS, f"{self.name}/{stamp}")
         return [header for header in headers if self._is_older(header, stamp)]
 
     async def local_older_than(self, stamp: int) -> AsyncIterator[Header]:

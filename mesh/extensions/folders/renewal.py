@@ -16,7 +16,7 @@ from mesh.extensions.blobs.log import BLOB, FOREVER_MS, is_complete
 from mesh.extensions.blobs.repair import renewal
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.wire import COPIES, DONE, Answer, Header, Number, Read, Word
-from mesh.extensions.folders.catalog import ANSWER_S, FIRST_PROTOCOL
+from mesh.extensions.folders.catalog import ANSWER_S
 from mesh.extensions.folders.names import RENEW
 from mesh.transport.identity import NodeId
 
@@ -52,8 +52,7 @@ async def renew(shard: Shard, blobs: Sequence[str], stamp: int, copies: int) -> 
                 for blob, code in zip(batch, answers, strict=True):
                     codes[blob].append(code)
 
-    keepers = [peer.id for peer in placement.pool.values() if peer.version >= FIRST_PROTOCOL]
-    await asyncio.gather(*map(ask, keepers))
+    await asyncio.gather(*(ask(peer.id) for peer in placement.pool.values()))
     enough = max(1, min(copies, len(placement.pool)))
     counts = {blob: found.count(RENEWED) for blob, found in codes.items() if NEEDS_PUT not in found}
     return {blob: count for blob, count in counts.items() if count >= enough}

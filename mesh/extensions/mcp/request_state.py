@@ -19,7 +19,7 @@ INVALID = "requestState is not from this server; send it unchanged"
 
 
 class Round(msgspec.Struct, frozen=True):
-    """The content of ``requestState``. Gateways of 0.5 ignore ``mac``, and send none."""
+    """The content of ``requestState``. A form from before release 0.6 has no ``mac``, and its task has no key."""
 
     task: str
     question: str
@@ -38,13 +38,12 @@ class Round(msgspec.Struct, frozen=True):
         except msgspec.DecodeError:
             raise MCPError(types.INVALID_PARAMS, INVALID) from None
 
-    def verify(self, key: str) -> bool:
-        """Return False if it lacks an HMAC although its task has a key. Raises ``MCPError`` for a wrong one."""
-        if not self.mac:
-            return not key
+    def verify(self, key: str) -> None:
+        """Raise ``MCPError`` if the HMAC is wrong, or is missing although the task has a key."""
+        if not self.mac and not key:
+            return
         if not hmac.compare_digest(self.mac.encode(), self._mac(key).encode()):
             raise MCPError(types.INVALID_PARAMS, INVALID)
-        return True
 
     def _mac(self, key: str) -> str:
         fields = msgspec.json.encode([self.task, self.question, self.after, self.number])

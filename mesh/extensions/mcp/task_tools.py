@@ -190,10 +190,7 @@ class TaskCall:
             return failure(f"the answer was not sent: {reason(unknown)}")
         except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
             return self._interrupted(f"the answer was not sent: {reason(failed)}")
-        if not last.verify(self._form_key):
-            # A gateway of 0.5 may have sent the form. An error would leave its task waiting, under an unknown id.
-            log.warning("a form of the task %s came back without an HMAC, so its user is asked again", self._id)
-            return await self._wait(result)
+        last.verify(self._form_key)
         self._after = last.after
         questions.sort(key=lambda each: each.name != last.question)
         if not isinstance(filled := (responses or {}).get(FIELD), types.ElicitResult):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Raw
@@ -385,10 +385,6 @@ class Engine(Reasons):
 
     async def _compensate(self, journal: TaskJournal) -> None:
         await compensate(self, journal, self._context.rng(BACKOFF_STREAM))
-
-    def older_members(self) -> Sequence[str]:
-        """Return the names of the members that run an earlier release."""
-        return [self.store.records.members.name(member) for member in self._context.members.older()]
 
     def are_partitioned(self, keepers: tuple[bytes, ...]) -> bool:
         """Return whether a majority of these members may hold a record behind a partition."""

@@ -86,9 +86,7 @@ class PieceReader:
         head: Bytes,
         read: Callable[[int], bytes | None] | None = None,
         on_close: Callable[[], None] | None = None,
-        blocks_of: bytes = b"",
     ) -> None:
-        self.blocks_of = blocks_of  # if the value consists of blocks, the signature of their snapshot
         self.mark = bytes(head[-MARK_BYTES:])  # distinguishes it from other values of its key
         if read is None:
             self.parts = max(1, (len(head) + PIECE_BYTES - 1) // PIECE_BYTES)

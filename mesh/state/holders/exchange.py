@@ -193,17 +193,15 @@ class Exchange:
             if theirs is not None and theirs.seq >= held.head.seq:
                 continue
             # Wait for its first answer. If this disk is a restored backup, it may have another history of the log.
-            raw = None if partner.answer is None else self._frame_for(node, held)
+            raw = None if partner.answer is None else self._frame_of(held)
             if raw is None or not self._network.push(node, raw):
                 partner.is_due = True
                 partner.has_news = True
 
-    def _frame_for(self, node: NodeId, held: Held) -> bytes | None:
+    def _frame_of(self, held: Held) -> bytes | None:
         if not held.size:
             return None
         log = self._replica.logs[held.slot.origin]
-        if held.first <= log.last_packed and not self._network.table.is_up_to_date(node):
-            return None  # it asks for the frame, and gets a snapshot
         try:
             return self._replica.frame_at(log, held.first)
         except StorageFault:

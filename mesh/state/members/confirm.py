@@ -86,7 +86,7 @@ class Confirmations:
         """Answer ``peer`` as soon as the writes are on this disk. ``log`` is ``None`` if none of it has arrived."""
         slot = Slot(ask.stream, Origin(ask.origin))
         if log is not None and log.saved.seq >= ask.seq:
-            self._services.reach(peer, self._reports.of([log], ask.number))
+            self._reports.send(peer, [log], ask.number)
             return
         if self._asks_count >= ASKS_MAX:
             oldest = next(iter(self._asks))
@@ -111,7 +111,7 @@ class Confirmations:
             for (peer, number), seq in list(self._asks.get(log.slot, {}).items()):
                 if log.saved.seq >= seq:
                     self._drop(log.slot, (peer, number))
-                    self._services.reach(peer, self._reports.of([log], number))
+                    self._reports.send(peer, [log], number)
 
     # -- links and members -------------------------------------------------------------------------------------------
 

@@ -86,7 +86,6 @@ class Quorum:
         self._stored: dict[NodeId, StoredMember] = {}
         self.former = FormerDisks(is_retired)
         self._older = OlderMembers(services)
-        self._has_older: bool | None = None  # whether ``older`` returns any; None after the members have changed
         self._timer: Timer | None = None
         self._is_closed = False
         self._is_stopping = False
@@ -122,7 +121,6 @@ class Quorum:
             )
             self._unheard.add(node)
         self._older.load([*self._stored, *self.former])
-        self._has_older = None
         self._set_timer()
 
     def members(self, statuses: Iterable[tuple[NodeId, str, bool, int]]) -> list[NodeId]:
@@ -214,7 +212,6 @@ class Quorum:
             puts += former_puts
             deletes += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
         puts += self._older.update([*self._stored, *self.former])
-        self._has_older = None
         if puts or deletes:
             self._services.journal.append(puts, deletes, saved=nothing)
 
@@ -357,26 +354,6 @@ class Quorum:
         disks = {node for node in self._members if self.has_disk(node) and not self._is_retired(node)}
         remaining = {*present, *disks, *self.counted(), *self.former.names()} - {self._services.identity.id}
         return sorted(filter(self.is_older, remaining))
-
-    def may_pack(self) -> bool:
-        """Whether a write may use the packed operation, which 0.5 cannot read. It is called for each write.
-
-        A wrong guess loses nothing, but costs each member of 0.5 a snapshot (``replica/joining/format_5.py``).
-        """
-        if self._has_older is None:
-            self._has_older = bool(self.older())
-        if self._has_older:
-            return False
-        joining = self._services.network.joining
-        if self._services.has_disk:
-            # Only its first start knows no member, and multicast discovery alone must not slow a first load.
-            return bool(self._members) or not joining.awaits("connection")
-        # A script knows no member at any start, and may end before such a snapshot has left.
-        return not joining.awaits("first member") and not joining.misses_mesh()
-
-    def on_recount(self) -> None:
-        """Note that members may have been retired, or that their leases have ended."""
-        self._has_older = None
 
     def stopped_disks(self) -> list[NodeId]:
         """Return the members with a disk that have left, and are not retired."""

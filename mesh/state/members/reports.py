@@ -206,7 +206,7 @@ class Reports:
         if heard is None or heard <= self._services.env.mono() - self._every_ns():
             for at in range(0, len(logs), ENTRIES_MAX):
                 entries = [have(log) for log in logs[at : at + ENTRIES_MAX]]
-                self._services.reach(node, DurableAsk(entries, *self._absent()))
+                self._services.reach(node, DurableAsk(entries, *self._absent(node)))
 
     def _watch_for_stall(self, node: NodeId, poll: _Poll) -> None:
         """Note that ``node`` lacks frames, and stop waiting for it once it has stored none for too long."""
@@ -233,15 +233,18 @@ class Reports:
         logs = [self._log_of(Slot(entry.stream, Origin(entry.origin))) for entry in ask.entries[:ENTRIES_MAX]]
         held = [log for log in logs if log is not None and log.saved.seq]
         if held:
-            self._services.reach(peer, self.of(held))
+            self.send(peer, held)
 
-    def of(self, logs: Iterable[Log], number: int = 0) -> Durable:
-        """Return this node's report on ``logs``, which also names the absent members."""
-        return Durable(number, [have(log) for log in logs], *self._absent())
+    def send(self, peer: NodeId, logs: Iterable[Log], number: int = 0) -> None:
+        """Send this node's report on ``logs``, which also names the absent members."""
+        self._services.reach(peer, Durable(number, [have(log) for log in logs], *self._absent(peer)))
 
-    def _absent(self) -> tuple[list[tuple[bytes, bool, int]], list[bytes], list[bytes]]:
+    def _absent(self, peer: NodeId) -> tuple[list[tuple[bytes, bool, int]], list[bytes], list[bytes]]:
         absent = self._quorum.absent(ENTRIES_MAX)
         non_voters = [key for key, _, _ in absent if not self._quorum.votes(NodeId(key))]
+        if self._quorum.is_older(peer):
+            # It would take members of its own release for older than itself, and hold features back for them.
+            return absent, non_voters, []
         older = [key for key, _, _ in absent if self._quorum.is_older(NodeId(key))]
         return absent, non_voters, older
 

@@ -12,7 +12,7 @@ from tests.mesh.cli.nodes import SHOP, Nodes, until
 OLDER = """
 import mesh.protocol.record
 from tests.mesh.cli.shop import agent
-mesh.protocol.record.PROTOCOL_VERSION = 3
+mesh.protocol.record.PROTOCOL_VERSION = 4
 """
 
 

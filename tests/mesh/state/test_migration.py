@@ -9,8 +9,7 @@ from gossamer import NodeConfig, StateConfig
 from gossamer.sim import World, converged
 from mesh.state.base import records
 from tests import inside
-from tests.mesh.state.previous_release import Sale, damage, formats_in, sales_in, some_sales
-from tests.mesh.state.previous_release import old_names as old_names
+from tests.mesh.state.format_5 import Sale, damage, formats_in, sales_in, snapshots_in_format_5, some_sales
 from tests.mesh.state.test_large_tables import require_no_spare_blocks
 from tests.mesh.state.test_small_disks import copies as copies
 
@@ -28,19 +27,19 @@ def small_steps(monkeypatch):
     monkeypatch.setattr("mesh.state.replica.compaction.base.PAGED_COMMIT_BYTES", 1200)
 
 
-def stopped_on_format_5(world, old_names, sales=None):
+def stopped_on_format_5(world, sales=None):
     """Return two stopped members. The first has blocks of format 5, and a frame that the second lacks."""
     (source,) = world.spawn(names=["source"], config=EAGER)
     sales_in(source.node.space()).update(sales or some_sales(range(COUNT)))
     world.run_for(3)
-    (old,) = world.spawn(names=["old"])
-    world.run_until(converged)
-    source.crash()
-    old.node.counter("sold").increment()
-    world.run_for(1)
-    assert formats_in(old.node.space()) == {5}
-    old.stop()
-    old_names.clear()
+    with snapshots_in_format_5():
+        (old,) = world.spawn(names=["old"])
+        world.run_until(converged)
+        source.crash()
+        old.node.counter("sold").increment()
+        world.run_for(1)
+        assert formats_in(old.node.space()) == {5}
+        old.stop()
     return old, source
 
 
@@ -49,8 +48,8 @@ def is_migrated(host):
     return lambda: formats_in(space) == {block.format for block in blocks_in(maps_in(inside.doc(space)))} == {6}
 
 
-def test_the_power_may_fail_after_any_commit_and_no_member_is_awaited(world, old_names, copies):
-    host, _ = stopped_on_format_5(world, old_names)
+def test_the_power_may_fail_after_any_commit_and_no_member_is_awaited(world, copies):
+    host, _ = stopped_on_format_5(world)
     taken = copies(host)
     host.restart()
     digest = host.node.space().digest()
@@ -71,10 +70,10 @@ def test_the_power_may_fail_after_any_commit_and_no_member_is_awaited(world, old
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_kills_at_any_moment_lose_no_flushed_write(seed, old_names):
+def test_kills_at_any_moment_lose_no_flushed_write(seed):
     rng = Random(seed)
     with World(seed=seed) as world:
-        host, source = stopped_on_format_5(world, old_names)
+        host, source = stopped_on_format_5(world)
         expected = some_sales(range(COUNT))
         host.slow_disk(0.01)
         if rng.random() < 0.5:
@@ -103,8 +102,8 @@ def test_kills_at_any_moment_lose_no_flushed_write(seed, old_names):
         assert dict(sales_in(source.node.space()).items()) == dict(sales_in(host.node.space()).items()) == expected
 
 
-def test_an_index_reads_no_block_again(world, old_names, monkeypatch):
-    host, _ = stopped_on_format_5(world, old_names)
+def test_an_index_reads_no_block_again(world, monkeypatch):
+    host, _ = stopped_on_format_5(world)
     host.restart()
     sales = sales_in(host.node.space())
     pager = inside.doc(host.node.space()).pager
@@ -119,10 +118,10 @@ def test_an_index_reads_no_block_again(world, old_names, monkeypatch):
     assert not digests
 
 
-def test_it_waits_on_an_almost_full_volume_where_deletes_still_free_space(world, old_names):
+def test_it_waits_on_an_almost_full_volume_where_deletes_still_free_space(world):
     rng = Random(1)
     expected = {f"s{number}": Sale(rng.randbytes(1000).hex(), number) for number in range(300)}
-    host, _ = stopped_on_format_5(world, old_names, expected)
+    host, _ = stopped_on_format_5(world, expected)
     disk = host.machine.disk
     disk.capacity = 1 << 20
     disk.foreign_bytes = disk.capacity - disk.size() - 40_000
@@ -143,8 +142,8 @@ def test_it_waits_on_an_almost_full_volume_where_deletes_still_free_space(world,
     assert dict(sales_in(host.node.space()).items()) == expected
 
 
-def test_it_continues_once_the_volume_has_room(world, old_names):
-    host, _ = stopped_on_format_5(world, old_names)
+def test_it_continues_once_the_volume_has_room(world):
+    host, _ = stopped_on_format_5(world)
     disk = host.machine.disk
     disk.capacity = 1 << 20
     disk.foreign_bytes = disk.capacity - disk.size() - 200_000
@@ -155,8 +154,8 @@ def test_it_continues_once_the_volume_has_room(world, old_names):
     world.run_until(is_migrated(host), within=100)
 
 
-def test_a_block_that_it_finds_damaged_is_fetched_from_a_member(world, old_names):
-    host, source = stopped_on_format_5(world, old_names)
+def test_a_block_that_it_finds_damaged_is_fetched_from_a_member(world):
+    host, source = stopped_on_format_5(world)
     damage(host, records.BLOCKS, 3)
     host.restart()
     world.run_for(30)

@@ -21,7 +21,6 @@ from mesh.core import snapshot_offers
 from mesh.core.control_request import NotSo
 from mesh.extensions.observe.web.control import Spaces
 from mesh.protocol.facts import Dropped, PeerMisbehaved
-from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.state.base import records
 from mesh.state.disk.sqlite import SqliteStorage
 from mesh.state.disk.volume import DiskSpace, VolumeFull
@@ -249,17 +248,6 @@ def test_the_list_of_spare_blocks_names_no_block_of_the_base():
         state = inside.replica(office.node.space()).state
         live = {block.digest for block in blocks_in(state.base.blocks.maps)}
         assert live and not any(digest in state.disk.get(records.SPARE, state.key) for digest in live)
-
-
-def test_a_join_with_the_messages_of_the_previous_release_resumes_too(monkeypatch):
-    monkeypatch.setattr("mesh.core.serving.OFFERS_SINCE", PROTOCOL_VERSION + 1)
-    with World(seed=1) as world:
-        office = office_with(world, size=1_500_000)
-        branch = branch_of(world)
-        for _ in range(3):
-            world.run_for(25.0)
-            reset(world, office, branch)
-        assert branch.node.space().value == office.node.space().value
 
 
 @pytest.mark.parametrize("interrupt", [reset, restart])

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -102,7 +102,6 @@ class EngineAccess(TaskAccess, Protocol):
     def task(self, id: str) -> TaskHandle: ...
     async def cancel_children(self, parent: Status, end: Ended) -> None: ...
     def are_partitioned(self, keepers: tuple[bytes, ...]) -> bool: ...
-    def older_members(self) -> Sequence[str]: ...
 
 
 class Children:

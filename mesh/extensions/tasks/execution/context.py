@@ -262,7 +262,7 @@ class TaskContext(BaseTaskContext, Steps):
         The undos run after the end of this task and its children, in reverse order and one at a time. The task cannot
         be retried then. Success and ``cancel(force=True)`` discard them.
 
-        The call waits for a majority of the task's keepers, and while a member of release 0.5 remains.
+        The call waits for a majority of the task's keepers.
         """
         attempt = self._attempt
         if not isinstance(name, str) or not name:

@@ -11,7 +11,7 @@ from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.operations import outcome_of
 from mesh.extensions.tasks.execution.outcomes import deliver
 from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal.entries import UndoAwaited, UndoRecorded
+from mesh.extensions.tasks.journal.entries import UndoRecorded
 from mesh.extensions.tasks.journal.status import Outcome
 from mesh.extensions.tasks.journal.submission import Submission
 
@@ -45,7 +45,6 @@ async def record_undo(
             await attempt.write(operation, None, decision=True)
             return await outcome_of(attempt, operation)
         children.require_namespace(submission.namespace)
-        await _wait_for_upgrade(attempt, operation, children)
         # Of two tasks with one key, one is dropped with all that it has recorded.
         await attempt.wait_for_key(operation)
         await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority())
@@ -65,13 +64,3 @@ async def record_undo(
         return await outcome_of(attempt, operation)
 
     await deliver(attempt, operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
-
-
-async def _wait_for_upgrade(attempt: RunningAttempt, operation: Operation, children: Children) -> None:
-    """Wait until no member runs an earlier release, which would skip the entry and end the task without its undos."""
-    engine = children.engine
-    if names := engine.older_members():
-        obstacle = f"`ctx.undo` waits for members of an earlier release: upgrade or retire {', '.join(names):.500}"
-        log.warning("in the task %s, %s", attempt.status.id, obstacle)
-        attempt.own.add(UndoAwaited(obstacle))
-        await attempt.back_off(operation, lambda: not engine.older_members())

@@ -440,7 +440,7 @@ class UndoRecorded(JournalEntry, frozen=True, tag="undo"):
 
 
 class UndoAwaited(JournalEntry, frozen=True, tag="undo awaited"):
-    """``ctx.undo`` waits for an upgrade of other members."""
+    """``ctx.undo`` waits for an upgrade of other members. Only release 0.6 writes it."""
 
     obstacle: str  # as text for people
 

@@ -27,11 +27,9 @@ from mesh.extensions.tasks.journal.entries import (
     Command,
     KeySearch,
     Requested,
-    Resolved,
     Submitted,
     encode,
 )
-from mesh.extensions.tasks.journal.errors import TaskOver
 from mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, decode_head, restored_state
 from mesh.extensions.tasks.journal.history import History
 from mesh.extensions.tasks.journal.interface import Source, Write, prepare
@@ -415,10 +413,6 @@ class TaskStore:
         if not self._context.rights.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return
-        is_retry = isinstance(command, Resolved) or (isinstance(command, Requested) and command.do == "retry")
-        if is_retry and status.end is not None and status.end.has_open_cleanup and self._context.members.older():
-            # Such a member would take the task for final, and never run it.
-            raise TaskOver(status.id, status.state, "retry until all members of 0.5 are upgraded or retired")
         if isinstance(command, Answered) and (origin := status.origin_of(command.name)):
             # The task that asks decides which answer is first. The right to this task covers what it shows.
             source = await self._find(origin.task)

@@ -43,7 +43,7 @@ class Log:
     """
 
     __slots__ = (
-        "actor", "bytes", "floor", "fork", "frames", "head", "key", "last_packed", "saved", "slot", "stub",
+        "actor", "bytes", "floor", "fork", "frames", "head", "key", "saved", "slot", "stub",
         "tip", "unchecked", "unsaved",
     )  # fmt: skip
 
@@ -58,7 +58,6 @@ class Log:
         self.tip = b""  # the stub of the last applied frame, kept in case its record is damaged later
         self.unchecked: Provenance | None = None  # set for an own log until a peer agrees with it (``backup.py``)
         self.fork = fork  # the first sequence number with two histories, or 0
-        self.last_packed = 0  # the end of the last frame that a member of 0.5 cannot read (``format_5.py``)
         self.unsaved: dict[int, SignedFrame] = {}  # by first sequence number, in order
         self.frames = 0  # an estimate of the number of frames above the floor
         self.bytes = 0  # an estimate of their size
@@ -120,7 +119,6 @@ class Log:
         """Move the head back to ``head``. This changes neither the disk nor the document."""
         self.head = head
         self.saved = min(self.saved, head)
-        self.last_packed = min(self.last_packed, head.seq)
         if head < self.floor:
             self.floor = head
             self.stub = b""

@@ -24,5 +24,4 @@ class ReplicaOwner:
     awaited: Container[Slot]  # a live view of the logs that a member wants confirmed
     count_holders: Callable[[str], int]  # how many members hold a stream, including this node
     has_ended: Callable[[Origin], bool]  # whether the writer is a visitor that has ended
-    may_pack: Callable[[], bool]  # whether all members are expected to read the packed operation
     name_of: Callable[[NodeId], str]  # also of a member that is known only from disk

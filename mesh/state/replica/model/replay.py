@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
-from operator import attrgetter, le
+from operator import le
 
 from crdt import Change, CrdtError, Document
 from crdt.core.blocks import Read
@@ -19,8 +19,6 @@ from mesh.transport.spool import Spool, Spools
 
 SMALL_BYTES_MAX = 512  # a frame up to this size caches its decoded changes
 
-_is_packed = attrgetter("is_packed")
-
 
 class Replay:
     """Applies the frames of several logs to a document, in causal order.
@@ -34,7 +32,6 @@ class Replay:
         self.seqs: dict[str, int] = dict(document.clock)
         self.forks = forks
         self.tips: dict[Origin, SignedFrame] = {}  # the last frame that was applied, of each log that has grown
-        self.last_packed: dict[Origin, int] = {}  # the end of the last applied frame with a packed change
 
     def run(
         self, logs: Mapping[Origin, Iterable[SignedFrame]], on_applied: Callable[[SignedFrame], None] | None = None
@@ -70,14 +67,7 @@ class Replay:
             return False
         self.document.apply(changes, events=False, admitted=True)
         self.seqs[actor] = frame.last
-        if has_packed(changes):
-            self.last_packed[frame.origin] = frame.last
         return True
-
-
-def has_packed(changes: Iterable[Change]) -> bool:
-    """Whether a member of 0.5 would stall at one of ``changes``."""
-    return any(map(_is_packed, changes))
 
 
 def changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> list[Change]:

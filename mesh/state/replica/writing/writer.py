@@ -116,8 +116,6 @@ class LogWriter:
             # Protocol version 2 reads an absolute timestamp only from the header of a frame. Such a node is refused
             # here, but may get the frame from a member that admits it, and would store a different state.
             self.seal()
-        if change.is_packed:
-            self.own.last_packed = change.last
         self._batcher.add(change.item(), change.seq, change.count, change.hlc)
 
     def keep_name(self) -> None:
@@ -244,8 +242,6 @@ class LogWriter:
             items=items,
         )
         self._unflushed_bytes += len(frame.raw)
-        if first <= log.last_packed:
-            log.last_packed = max(log.last_packed, frame.last)  # further changes may share the frame
         _, key = log.place_of(frame)
         puts = [(records.FRAMES, key, frame.raw)]
         if log.head.seq == 0:

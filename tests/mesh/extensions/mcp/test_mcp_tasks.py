@@ -177,7 +177,8 @@ async def test_a_form_counts_at_any_gateway_but_only_with_its_unchanged_state() 
             for field, value in {"task": other["task"], "question": "x", "after": 0, "number": 0, "mac": "é"}.items():
                 with pytest.raises(MCPError, match="requestState"):
                     await send(**{field: value})
-            assert isinstance(await send(mac=""), types.InputRequiredResult)
+            with pytest.raises(MCPError, match="requestState"):
+                await send(mac="")
             assert text(await send()) == "5"
 
             keyless = await nodes[0].submit("quiz", {"count": 1})

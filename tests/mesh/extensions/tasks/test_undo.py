@@ -262,8 +262,7 @@ def test_an_effect_that_is_repeated_with_another_key_gets_another_undo(trips):
     assert trips.settle(trips.start(trip)) == ("failed", ["0", "1", "-1", "-0"])
 
 
-@pytest.mark.parametrize("remedy", ["upgrade", "retire"])
-def test_an_undo_waits_for_a_member_of_the_previous_release(monkeypatch, remedy):
+def test_an_undo_does_not_wait_for_a_member_of_the_previous_release(monkeypatch):
     async def trip(ctx: TaskContext):
         await trips.leg(ctx, "flight")
 
@@ -271,15 +270,6 @@ def test_an_undo_waits_for_a_member_of_the_previous_release(monkeypatch, remedy)
     with World(seed=1) as world:
         trips = Trips(world, ["worker", "old", "desk"])
         task = trips.start(trip)
-        trips.bank.kill()
-        world.run_for(5)
-        world.run(task.refresh())
-        assert not trips.ledger and "retire old" in task.reason
-        monkeypatch.undo()
-        if remedy == "upgrade":
-            trips.bank.restart()
-        else:
-            trips.desk.node.retire("old")
         assert trips.settle(task) == ("completed", ["flight"])
 
 
