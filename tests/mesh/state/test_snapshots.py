@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from mesh.base.messages import BLOCK_DATA_BYTES, BlockRequest, SnapshotOffer
+from mesh.base.messages import BLOCK_DATA_BYTES, BlockData, BlockRequest, SnapshotOffer
 from mesh.base.wire import decode
 from mesh.protocol.facts import Dropped
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.pieces import PieceReader
-from mesh.state.intake.block_fetches import REQUESTS_AHEAD, STALL_NS
+from mesh.state.intake.block_fetches import FETCHES_MAX, REQUESTS_AHEAD, STALL_NS
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import SECOND
 from mesh.transport.errors import PeerFault
@@ -123,3 +123,26 @@ def test_few_chunks_are_requested_ahead_and_a_silent_peer_is_given_up() -> None:
     table.env.run_for(0.7 * STALL_NS / SECOND)
     assert not a.spaces.arriving()
     assert Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1) in a.facts
+
+
+@pytest.mark.parametrize("manner", ["offers again", "sends stray bytes", "aborts", "offers many spaces"])
+def test_a_peer_that_never_completes_its_offers_does_not_block_an_honest_one(manner: str) -> None:
+    table, a, liar = with_silent_peer()
+    honest = Peer(Table(), "honest", fold_frames=2)
+    for number in range(8):
+        honest.space().register(f"r{number}").set(Random(number).randbytes(BLOCK_DATA_BYTES))
+        honest.env.run_for(1.0)
+    raw = bytes(honest.spaces.logs.snapshot("main"))
+    assert len(raw) > BLOCK_DATA_BYTES
+    source = Peer(table, "honest")
+    streams = [f"s{number}" for number in range(FETCHES_MAX)] if manner == "offers many spaces" else ["main"]
+    for _ in range(8):
+        if manner == "sends stray bytes":
+            inside.receive(a.spaces, liar.id, BlockData("other", 0, 0, bytes(BLOCK_DATA_BYTES)))
+        elif manner == "aborts" and (fetch := a.spaces.fetches.running("main")):
+            inside.receive(a.spaces, liar.id, BlockData("main", fetch.requests[0].number, 0, b""))
+        for stream in streams:
+            offer_invented(a, liar, stream)
+        table.send_snapshot(source, a.id, "main", PieceReader(raw))
+        table.env.run_for(STALL_NS / SECOND / 3)
+    assert a.space().register("r0").value == honest.space().register("r0").value
