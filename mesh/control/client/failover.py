@@ -278,6 +278,8 @@ class Failover:
         for each in registries:
             session = session or await self._dial(await self._look_up(each, name, failures), failures)
         self._is_hopeless = all(each.is_final for each in failures.values())
+        if session is not None and self._rounds and self._used.get(session.link.remote) == self._rounds:
+            return session  # the reason why it failed in the last round stands until it answers
         shown = [f"{address}: {each.text}" for address, each in islice(failures.items(), FAILURES_SHOWN)]
         self._trouble = f"no member of the mesh {name!r} was reached ({'; '.join(shown)})"
         return session
