@@ -104,7 +104,10 @@ class Talk(RuleBasedStateMachine):
         self.ends[end].consumed(lane, size)
         self.owed[end][lane] -= size
 
-    @precondition(lambda self: self.count > 3)
+    def has_traffic(self) -> bool:
+        return self.count > 3
+
+    @precondition(has_traffic)  # the oldest Hypothesis would parse the source of a lambda at every step
     @rule()
     def settle(self) -> None:
         """Everything flows when everybody does his part: no credit is ever lost."""
