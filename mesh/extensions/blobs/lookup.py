@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from mesh.core.extension import UNREACHED
+from mesh.core.extension import UNREACHED, Context
 from mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until, supersedes
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
@@ -16,6 +16,7 @@ from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, Unkn
 from mesh.transport.identity import NodeId
 
 PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no live keeper answers: its disk may be busy
+NAMES_MAX = 16  # in the text of an error
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,9 +87,26 @@ async def locate(shard: Shard, id: str) -> Header:
         await asyncio.sleep(pause)  # a keeper is rebuilding its header, or is slow
     if found.damaged:
         raise BlobDamaged(id, found.damaged)
+    context = shard.context
+    # No read waits for a member that has left or has keeper=False, but it may have put the blob while it was offline.
+    absent = [*filter(context.rights.may_write, context.members.absent_disks())]
     if unreached := found.silent or unasked or placement.away:
-        raise KeepersUnreachable(id, unreached)
+        raise KeepersUnreachable(id, unreached, f"it may be on {list_names(context, [*unreached, *absent])}")
     placement.require_members(id)
-    if shard.context.joining.misses_mesh():
+    if context.joining.misses_mesh():
         raise KeepersUnreachable(id, [], UNREACHED)
-    raise UnknownBlob(id, "" if best is None else "its upload was not completed")
+    why = "it was never put, was deleted, or has expired" if best is None else "its upload was not completed"
+    error = UnknownBlob(id, why)
+    if absent:
+        error.args = (
+            f"no online member stores {id}: it may be on a member that is offline or restarting "
+            f"({list_names(context, absent)}), so try again when that is back. Otherwise {why}",
+        )
+    raise error
+
+
+def list_names(context: Context, members: Sequence[NodeId]) -> str:
+    """Join the names of ``members`` for the text of an error."""
+    names = [context.members.name_of(member) for member in dict.fromkeys(members)]
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return ", ".join(names[:NAMES_MAX]) + more
