@@ -196,6 +196,14 @@ class ContextMembers:
         known = [*self.former_disks(), *self.absences(), *self._quorum.stopped_disks(), *listed]
         return {id: self.name_of(id) for id in known if not self._table.is_present(id) and not self.is_retired(id)}
 
+    def keepers(self) -> list[NodeId]:
+        """Return all known members with a disk and without ``keeper=False``, online or not, unless they are retired."""
+        peers = self.peers
+        former = self._quorum.former
+        listed = [peer.id for peer in peers.values() if peer.has_disk and peer.keeping == "yes"]
+        unlisted = [id for id in self.absent_disks() if id not in peers and self.votes(id) and former.may_keep(id)]
+        return [id for id in listed if not self.is_retired(id)] + unlisted
+
     def state_age_s(self, member: NodeId) -> float | None:
         """See ``Quorum.state_age_s``."""
         return self._quorum.state_age_s(member)

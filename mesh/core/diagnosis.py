@@ -425,6 +425,11 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
                 "The keys of removed tasks can run again"
             )
             yield Finding("note", f"finished tasks take {show_size(row['bytes'])} of this node's state", remedy)
+        elif row["kind"] == "few-keepers":
+            blobs = f"blobs of the namespace {row['namespace']!r}" if row["namespace"] else "blobs"
+            keepers = f"only {', '.join(row['keepers'])}" if row["keepers"] else "no member"
+            text = f"too few keepers: {blobs} ask for {counted(row['copies'], 'copy', 'copies')}, but {keepers}"
+            yield Finding("note", f"{text} can keep them on disk", row["remedy"])
         elif row["kind"] == "key-copied":
             last = f"{datetime.fromtimestamp(row['last_ms'] // 1000, UTC):%Y-%m-%d %H:%M} UTC"
             backups = counted(row["count"], "backup", "backups")

@@ -29,6 +29,10 @@ class LocalDisk:
         """Return raw records, for a log that is written too often for a ``store``."""
         return Table(name, self._storage, self._spaces.journal)
 
+    def hints(self) -> Table:
+        """Return the shared table for records whose damage is no loss of data. Give the keys a prefix of their own."""
+        return self.table(records.HINTS)
+
     async def flush(self) -> None:
         """Return when the writes to all spaces so far are on disk. Raises ``StorageFault``."""
         await self._spaces.flush()

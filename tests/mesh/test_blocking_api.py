@@ -233,6 +233,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Blobs.read": lambda it, _: it.read(it.put(b"a")),
     "Blobs.save": lambda it, _: it.save(it.put(b"a"), "saved"),
     "Blobs.delete": lambda it, _: it.delete(it.put(b"b")),
+    "Blobs.confirm": lambda it, _: it.confirm(0.5),
     "Blobs.__aiter__": lambda it, _: list(filled(it, "put", b"a")),
     "LostEvent.wait": lambda it, _: it.wait(0),
     "KeyValues.update": lambda it, _: it.update("a", str),

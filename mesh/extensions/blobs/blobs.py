@@ -15,7 +15,7 @@ from typing import TypeAlias
 
 from mesh.base.callbacks import log
 from mesh.base.dangers import Danger
-from mesh.base.durations import to_seconds
+from mesh.base.durations import seconds, to_seconds
 from mesh.base.errors import MeshError
 from mesh.base.waits import retry
 from mesh.core.extension import UNREACHED
@@ -23,11 +23,13 @@ from mesh.core.node import CoreNode
 from mesh.extensions.blobs.batcher import PATIENCE_S
 from mesh.extensions.blobs.cache import BlobCache
 from mesh.extensions.blobs.chunks import Fingerprint, is_name
+from mesh.extensions.blobs.confirmation import Confirmation
 from mesh.extensions.blobs.download import Download
 from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.extensions.blobs.lookup import Lookup, locate
 from mesh.extensions.blobs.names import DELETED, LIST
+from mesh.extensions.blobs.redundancy import Wanted
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
@@ -135,6 +137,7 @@ class Blobs:
         await self._wait_for_mesh()
         upload = Upload(self._shard, source, name, copies, keep_ms)
         ref = BlobRef(str(name), name.size, await upload.run())
+        self._shard.redundancy.on_sent(ref.name, Wanted(copies, upload.until_ms), ref.copies)
         with suppress(OSError, MeshError):  # the blob is stored, even if its source can no longer be read
             await self._cache_source(source, ref, upload.until_ms)
         return ref
@@ -155,6 +158,26 @@ class Blobs:
                         break
             if str(name) == ref.name:  # a file may have changed since it was sent
                 await self._cache.add(entry, kept)
+
+    async def confirm(self, timeout: float | timedelta | None = 30.0) -> None:
+        """Wait until each blob on this node is on as many keepers as its ``copies``, or on all if there are fewer.
+
+        That includes blobs from earlier runs, and those that this node has sent to too few keepers. A keeper is a
+        member with a data directory and without ``keeper=False``. Offline keepers count, and at least one is needed.
+        A client waits for the blobs of the member that it is connected to.
+
+        Raises ``NotConfirmed`` after ``timeout`` seconds; None waits without a limit. The blobs are still being sent.
+        """
+        await self._confirm(None if timeout is None else seconds("timeout", timeout))
+
+    async def _confirm(self, timeout_s: float | None) -> None:
+        self._context.require_current(self._taken_for)
+        confirmation = Confirmation(self._shard)
+        try:
+            async with asyncio.timeout(timeout_s):
+                await confirmation.wait()
+        except TimeoutError:
+            raise confirmation.error() from None
 
     # -- deleting ----------------------------------------------------------------------------------------------------
 
@@ -184,6 +207,7 @@ class Blobs:
         if not holders:
             if unreached and not found.headers:
                 raise KeepersUnreachable(id, unreached)
+            shard.redundancy.forget([id])
             await self._cache.discard(id)
             return False
         self._context.dangers.begin(self._danger_of_delete(ref))
@@ -202,6 +226,7 @@ class Blobs:
                 raise KeepersUnreachable(id, first or placement.away)
             raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
         await shard.batcher.ask_all([each for each in members if each not in first], request)
+        shard.redundancy.forget([id])
         others = [peer.id for peer in self._context.peers.values() if peer.is_present and peer.id != self._context.id]
         await asyncio.gather(self._cache.discard(id), *(self._report_delete(member, id) for member in others))
         return True

@@ -10,7 +10,7 @@ from mesh.control.client.connection import Attempt, Connection
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.session import Kind, Lost
 from mesh.extensions.blobs.blobs import BlobRef, Blobs, Data, name_of
-from mesh.extensions.blobs.control import BlobDelete, BlobGet, BlobList, BlobUpload
+from mesh.extensions.blobs.control import BlobConfirm, BlobDelete, BlobGet, BlobList, BlobUpload
 from mesh.extensions.blobs.sources import Bytes, File, evenly
 from mesh.transport.offload import offloaded
 
@@ -48,6 +48,13 @@ class RemoteBlobs(Blobs):
                         raise MeshUnreachable(why, may_take_effect=True) from None
                     raise
                 return BlobRef(stored["ref"], stored["bytes"], stored["copies"])
+
+    async def _confirm(self, timeout_s: float | None) -> None:
+        try:
+            async for _ in self._connection().stream(BlobConfirm(timeout_s, namespace=self._namespace)):
+                pass
+        except Lost:
+            raise MeshUnreachable("the member failed before its blobs were confirmed") from None
 
     async def delete(self, ref: BlobRef | str) -> bool:
         return bool(await self._connection().ask(BlobDelete(name_of(ref), namespace=self._namespace)))

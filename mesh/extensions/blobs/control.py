@@ -93,6 +93,19 @@ class BlobUpload(BlobRequest, ControlUpload, frozen=True, tag="blob-upload"):
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
+class BlobConfirm(BlobRequest, ControlStream, frozen=True, tag="blob-confirm"):
+    """Wait for the keepers of this member's blobs. The answer is an item of a stream, since streams have no timeout."""
+
+    for_clients = True
+    right = "reader"  # not repeatable: another member would confirm other blobs
+
+    timeout: Annotated[float, Meta(ge=0)] | None = None
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        await self.blobs(node).confirm(self.timeout)
+        yield True
+
+
 class BlobList(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-list"):
     """The name and the size of each blob."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
@@ -35,6 +35,8 @@ class BlobsExtension(Extension):
         context.serve(ASK, self._answer)
         context.serve(DELETED, self._on_deleted)
         ScrubExtension.of(context.node).store_repairs[STORE] = self._repair
+        if context.namespace is None:
+            context.reports.explain.append(self._explain)
         context.metrics.queue(
             "blob_requests",
             "bytes",
@@ -74,6 +76,12 @@ class BlobsExtension(Extension):
 
             self._cache = BlobCache(self.context, lambda: self.shard.store)
         return self._cache
+
+    def _explain(self) -> list[dict[str, Any]]:
+        context = self.context
+        visible = [inner for namespace, inner in context.private.items() if context.rights.may_see(namespace)]
+        shards = [inner.extension(BlobsExtension)._shard for inner in (context, *visible)]
+        return [row for shard in shards if shard is not None for row in shard.redundancy.explain()]
 
     async def _repair(self) -> None:
         await self.shard.loaded.wait()

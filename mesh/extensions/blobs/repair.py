@@ -37,6 +37,7 @@ from mesh.extensions.blobs.log import (
 )
 from mesh.extensions.blobs.placement import Placement
 from mesh.extensions.blobs.record_store import RecordStore
+from mesh.extensions.blobs.redundancy import Redundancy, Wanted
 from mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
@@ -92,6 +93,7 @@ class Repair:
         keeper: Keeper,
         batcher: BlobBatcher,
         placement: Placement,
+        redundancy: Redundancy,
         before_move: Callable[[str], Awaitable[None]],
     ) -> None:
         self._context = context
@@ -100,6 +102,7 @@ class Repair:
         self._keeper = keeper
         self._batcher = batcher
         self._placement = placement
+        self._redundancy = redundancy
         self._before_move = before_move  # gets the id of a surplus copy
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
         self._due = self._paused_until = 0.0
@@ -276,9 +279,11 @@ class Repair:
         sweep = Sweep()
         count = 0
         self._due = math.inf
+        self._redundancy.begin_count()
         try:
             async for walks in self._walks(_copies):
                 count += len(walks)
+                self._redundancy.count(walk.header for walk in walks)
                 await self._place_and_drop(walks, sweep, lambda header: not self._is_keeper(header))
             await self._evict(sweep)
         except MeshError:
@@ -301,7 +306,18 @@ class Repair:
             if is_surplus and may_drop(walk.header):
                 await self._before_move(walk.header.id)
             if is_surplus and not self._placement.is_leaving and may_drop(walk.header):
-                sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
+                sweep.is_settled &= await self._give_up(walk, hand_overs)
+
+    async def _give_up(self, walk: Walk, hand_overs: int) -> bool:
+        """Remove a surplus copy, and return whether it is absent now."""
+        header = walk.header
+        is_blob = is_complete(header) and header.id in self._store.sizes  # its offer may have revealed a delete
+        if is_blob:
+            self._redundancy.on_sent(header.id, Wanted(header.copies, header.until_ms), walk.held)
+        is_removed = await self._keeper.drop(header, hand_overs)
+        if is_removed and is_blob:
+            self._redundancy.on_given_up(header)
+        return is_removed
 
     async def _evict(self, sweep: Sweep) -> None:
         """Free space: remove the least recently used copies that a member of a better rank also has."""

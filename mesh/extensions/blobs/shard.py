@@ -17,6 +17,7 @@ from mesh.extensions.blobs.log import is_complete
 from mesh.extensions.blobs.names import ASK, LIST, STORE
 from mesh.extensions.blobs.placement import Placement
 from mesh.extensions.blobs.record_store import RecordStore
+from mesh.extensions.blobs.redundancy import Redundancy
 from mesh.extensions.blobs.repair import Repair
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.window import READING, SENDING, Windows
@@ -41,6 +42,8 @@ class Shard:
     def __init__(self, context: Context, before_move: Callable[[str], Awaitable[None]]) -> None:
         self.context = context
         self.placement = Placement(context)
+        self.redundancy = Redundancy(context, self.placement)
+        self.is_closed = False
         self.loaded = asyncio.Event()
         self.restore_due = asyncio.Event()  # wakes the ``Scrubber``, which restores damaged copies
         self._members_changed = asyncio.Event()
@@ -58,13 +61,16 @@ class Shard:
         self.sending = Windows(self.batcher.ask_unqueued, SENDING)
         self.reading = Windows(self.batcher.ask_unqueued, READING)
         self.keeper = Keeper(self.store, self._clock.now_ms)
-        self.repair = Repair(context, self.store, self.keeper, self.batcher, self.placement, before_move)
+        self.repair = Repair(
+            context, self.store, self.keeper, self.batcher, self.placement, self.redundancy, before_move
+        )
         context.serve(LIST, self._on_list)
         self.placement.on_change.add(self._members_changed.set)
         self._writing = context.spawn(self.store.buffer.run(), "disk of kept blobs")
         self._upkeep = context.spawn(self._run(), "kept blobs")
 
     def close(self) -> None:
+        self.is_closed = True
         self.placement.end()
         self._writing.cancel()
         self._upkeep.cancel()
@@ -117,7 +123,9 @@ class Shard:
         self.repair.sweep_soon()
 
     def _on_written(self, changed: Iterable[Header]) -> None:
-        self.repair.check_changed(changed)
+        headers = [*changed]
+        self.redundancy.count(headers)
+        self.repair.check_changed(headers)
 
     async def _run(self) -> None:
         """Load the local records, then prune and repair them until the node stops."""

@@ -26,6 +26,8 @@
     losses  table, key                 what was lost to corruption there (``lost_data.py``)
     meta    b"probe"                   written to test whether commits succeed again
     meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)
+    meta    b"non-keeper", node        empty; that former member had ``keeper=False`` (``former_disks.py``)
+    meta    b"unconfirmed", ...        a blob that this node has sent to too few keepers (``blobs/redundancy.py``)
 
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 """

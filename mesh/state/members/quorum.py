@@ -202,13 +202,14 @@ class Quorum:
 
         gone = [node for node in self._stored if node not in self._members or not self._members[node].is_remembered]
         former = {}
+        non_keepers = {node for node in gone if self._stored[node].bits & NON_VOTER or not self.votes(node)}
         for node in gone:
             stored = self._stored.pop(node)
             if stored.bits & records.DURABLE:
                 former[node] = stored.name or node.short
         deletes: list[KeyRange] = []
         if puts or gone:
-            former_puts, deletes = self.former.update(former, current=self._stored)
+            former_puts, deletes = self.former.update(former, non_keepers, current=self._stored)
             puts += former_puts
             deletes += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
         puts += self._older.update([*self._stored, *self.former])
