@@ -21,6 +21,7 @@ from mesh.base.extensions import INSTALLED, load, require
 from mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from mesh.control.extension import ClientsExtension
 from mesh.core import data_in_use
+from mesh.core.compaction import CompactionExtension
 from mesh.core.config import NodeConfig, Profile
 from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
@@ -116,6 +117,7 @@ class Node(CoreNode, Work):
         *_if_installed("audit", "extension:AuditExtension"),
         RestoreExtension,
         ScrubExtension,
+        CompactionExtension,
         *_if_installed("connections", "extension:AdaptersExtension"),
         *_if_installed("observe", "tracing.extension:TracingExtension"),
         *_if_installed("observe", "web.extension:WebExtension"),

@@ -1,10 +1,13 @@
-"""The control request of ``gossamer check``."""
+"""The control requests of ``gossamer check`` and ``gossamer compact``."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from typing import Any
 
+import msgspec
+
+from mesh.core.compaction import CompactionExtension
 from mesh.core.control_request import ControlStream, NotSo
 from mesh.core.node import CoreNode
 from mesh.core.scrub import ScrubExtension
@@ -18,6 +21,17 @@ class Check(ControlStream, frozen=True, tag="check"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         for found in await ScrubExtension.of(node).check(accepts=self.accept):
             yield found._asdict()
+
+
+class Compact(ControlStream, frozen=True, tag="compact"):
+    """Erase deleted data. The result is the only item of a stream, since streams have no timeout."""
+
+    is_all: bool = False
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        extension = CompactionExtension.of(node)
+        result = await (extension.compact_all() if self.is_all else extension.compact())
+        yield msgspec.to_builtins(result)
 
 
 def require_whole(node: CoreNode, space: str, table: str | None = None) -> None:

@@ -24,6 +24,7 @@ from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.other_records import Batch
 from mesh.state.disk.volume import directory_of
 from mesh.state.disk_status import DiskStatus
+from mesh.state.erasure import Erasure
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory
 from mesh.state.holders.holders import Holders
@@ -156,6 +157,7 @@ class Spaces:
         self.batch = Batch(services.env, self.journal, self._seal_all)  # commits other records with the spaces' writes
         self._disk_status = DiskStatus(services)
         self._detachment = Detachment(services, replicas)
+        self.erasure = Erasure(services, replicas, self._detachment)
         # Every part above needs the journal, so it exists before its listeners.
         self.journal.on_fault = self._disk_status.on_fault
         self.journal.on_recovered = self._on_recovered

@@ -20,7 +20,11 @@ OPEN_TO_READERS = frozenset({
     "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions", "mesh/restore/time",
     *(name for manifest in MANIFESTS for name in manifest.reader_requests),
 })  # fmt: skip
-FOR_ADMINS = {name: action for manifest in MANIFESTS for name, action in manifest.admin_requests.items()}
+COMPACT_REQUEST = "mesh/compact"
+FOR_ADMINS = {
+    COMPACT_REQUEST: "compact other members",  # a revocation cannot undo writes that are compacted
+    **{name: action for manifest in MANIFESTS for name, action in manifest.admin_requests.items()},
+}
 
 PRESUMED_REVOKED = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
 

@@ -1,4 +1,4 @@
-"""``gossamer check``. Slow imports are deferred, so that help answers at once."""
+"""``gossamer check`` and ``gossamer compact``. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -67,3 +67,28 @@ def _check_stopped(directory: Path, accept: bool) -> list[dict[str, str]]:
         ) from None
     except MeshError as failed:
         raise ControlError(str(failed)) from None
+
+
+@command()
+@click.option("--all", "is_all", is_flag=True, help="Also compact all other members. With invitations, needs admin.")
+@node_options
+def compact(is_all: bool, data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Erase deleted records from the files of a running node.
+
+    It compacts the logs, builds the indexes again, and rewrites the database, which needs twice its size in free
+    space. No document changes. Ids, keys of nested containers, concurrent edits, the trash, blobs and earlier backups
+    can remain.
+
+    Exit 0 if all is erased, 1 if not, as when --all finds a member that is offline or runs an earlier release. The
+    JSON has the keys compacted and problems.
+    """
+    with client_of(data, mesh) as client:
+        (result,) = client.stream("compact", is_all=is_all)
+    out = Output(json=as_json)
+    if as_json:
+        out.value(result)
+    for member in result["compacted"]:
+        out.note(f"ok    compacted {escape(member)}")
+    for problem in result["problems"]:
+        out.note(f"BAD   {escape(problem['member'])} may still have deleted data: {escape(problem['text'])}", hang=6)
+    return 1 if result["problems"] else 0

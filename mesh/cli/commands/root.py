@@ -12,7 +12,7 @@ from mesh.base.extensions import INSTALLED, load
 from mesh.base.manifest import CommandEntry
 from mesh.cli.commands import exports, messages, nodes, state
 from mesh.cli.commands.admin import admin, invite, revoke
-from mesh.cli.commands.check import check
+from mesh.cli.commands.check import check, compact
 from mesh.cli.commands.pair import pair
 from mesh.cli.input.group import Group
 from mesh.cli.input.options import REACH, SELECT_NODE, add_join_options
@@ -44,7 +44,7 @@ gossamer = Group(
         "Locks and consensus": (),
         "Other systems": (),
         "Access": ("secret", "admin", "invite", "revoke", "grant"),
-        "Maintenance": ("check", "retire", "id"),
+        "Maintenance": ("check", "compact", "retire", "id"),
         "Tools": ("sim", "completion"),
     },
 )  # fmt: skip
@@ -83,7 +83,7 @@ def _with_reach(command: click.Command) -> click.Command:
 
 def _add_core_commands() -> None:
     found = [value for module in (nodes, state, exports, messages) for value in vars(module).values()]
-    for command in (*found, admin, invite, revoke, pair, check):
+    for command in (*found, admin, invite, revoke, pair, check, compact):
         if isinstance(command, click.Command):
             gossamer.add_command(_with_reach(command))
     summary = "Run this machine's node in the background, also after a reboot."

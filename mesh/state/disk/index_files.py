@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 FOLDER = "indexes"
 LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 _SUFFIXES = ("", "-wal", "-shm")
+_MIRROR_FILES = "*/*.db*"
 _FILES_OF_0_5 = "*/*-*.db*"  # one for each table and model
 
 
@@ -94,7 +95,11 @@ def remove_old_indexes(directory: Path) -> None:
 
 def remove_mirrors(directory: Path) -> None:
     """Delete the indexes of all spaces."""
-    _remove(directory, "*/*.db*")
+    _remove(directory, _MIRROR_FILES)
+
+
+def has_mirrors(directory: Path) -> bool:
+    return any((directory / FOLDER).glob(_MIRROR_FILES))
 
 
 def _remove(directory: Path, pattern: str) -> None:

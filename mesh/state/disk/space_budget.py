@@ -81,6 +81,15 @@ class SpaceBudget:
                 used, _ = _pages_bytes(writer)
                 _shrink(writer, used, AMPLE_SHRINK_PAGES)
 
+    def require_space_for_rewrite(self, writer: sqlite3.Connection) -> None:
+        """Raise ``VolumeFull`` unless two copies of all records fit, beside the headroom."""
+        total, free = self._volume()
+        used, _ = _pages_bytes(writer)
+        needed = _needed(used) + DiskSpace(total, free, 0).headroom
+        if total and free < needed:
+            sizes = f"that needs {show_size(needed)} of free space, and {show_size(free)} are left"
+            raise VolumeFull(f"cannot rewrite {self._path}: {sizes}. {REMEDY}")
+
     def on_failure(self, error: Exception) -> None:
         """A commit has failed, so measure before the next one. Raises ``VolumeFull`` if that was the cause."""
         self._unmeasured = 0

@@ -50,6 +50,7 @@ ROW_BYTES = 256  # what a row counts in that step besides its value
 DAMAGED_MAX = 65_536  # records that ``damaged`` lists; further ones are not listed, and are still never returned
 ROWS = (256, 64, 16, 4, 2, 1)  # the numbers of rows in a statement; they are few, so each is prepared only once
 FREE_BYTES = 16 << 20  # a file is compacted at a start if more than this, and more than half of it, is unused
+READERS_WAIT_MS = 100  # how long ``empty_log`` waits for readers; short, since commits wait meanwhile
 
 T = TypeVar("T")
 
@@ -242,17 +243,11 @@ class SqliteStorage:
         free = pragma(self._writer, "freelist_count")
         pages = pragma(self._writer, "page_count")
         page_bytes = pragma(self._writer, "page_size")
-        copy = self._path.with_name(COMPACTED)
-        copy.unlink(missing_ok=True)  # left by a crash
+        self._path.with_name(COMPACTED).unlink(missing_ok=True)  # left by a crash
         if free * page_bytes <= FREE_BYTES or free <= pages // 2:
             return
         try:
-            # A plain VACUUM makes this copy in the system's temporary folder, which may be small or in memory.
-            create_private(copy).close()
-            self._writer.execute(SHRINKABLE)
-            self._writer.execute("VACUUM INTO ?", (str(copy.absolute()),))
-            with contextlib.closing(sqlite3.connect(copy)) as compacted:
-                compacted.backup(self._writer)
+            self._vacuum()
             self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         except (sqlite3.OperationalError, OSError) as refused:
             log.warning(
@@ -262,8 +257,52 @@ class SqliteStorage:
                 refused,
                 show_size(2 * (pages - free) * page_bytes),
             )
+
+    def _vacuum(self) -> None:
+        """Replace all pages in one commit. It needs free space for a copy of the records, and for one in the log."""
+        copy = self.directory / COMPACTED
+        try:
+            # A plain VACUUM makes this copy in the system's temporary folder, which may be small or in memory.
+            create_private(copy).close()
+            self._writer.execute(SHRINKABLE)
+            self._writer.execute("VACUUM INTO ?", (str(copy),))
+            with contextlib.closing(sqlite3.connect(copy)) as compacted:
+                compacted.backup(self._writer)
         finally:
             copy.unlink(missing_ok=True)
+
+    def rewrite(self) -> None:
+        """Write all records to new pages, which hold no deleted bytes. The old pages remain until ``empty_log``.
+
+        Call it on the disk's thread. Raises ``StorageFault``, also if it would fill the volume.
+        """
+        if self.is_suspect:
+            # A copy could omit records without a trace, whereas a salvage reports them as lost.
+            raise StorageFault(f"{self._path} has corrupt pages; restart the node, which saves what is intact")
+        with GATE:
+            try:
+                self._check_same_files()
+                self._budget.require_space_for_rewrite(self._writer)
+                self._vacuum()
+            except (sqlite3.Error, OSError) as refused:
+                raise self.fault("rewrite", refused) from refused
+
+    def empty_log(self) -> bool:
+        """Move the write-ahead log into the file, and truncate it. Returns False if a reader prevents that.
+
+        Call it on the disk's thread. Raises ``StorageFault``.
+        """
+        with self.reader() as reader:
+            try:
+                reader.connection.execute(f"PRAGMA busy_timeout = {READERS_WAIT_MS}")
+                is_busy, _, _ = reader.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            except sqlite3.Error as refused:
+                raise self.fault("write", refused) from refused
+        return not is_busy
+
+    def broken_copies(self) -> list[Path]:
+        """Return the damaged files that salvages have kept."""
+        return sorted(self.directory.glob(f"{FILE}.broken-*"))
 
     @property
     def is_suspect(self) -> bool:

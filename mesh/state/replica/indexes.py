@@ -226,8 +226,12 @@ class Indexes:
         return space is not None and space.free < 2 * space.headroom
 
     def discard(self) -> None:
-        """Delete the mirror, which is damaged. The next turns build a new one."""
+        """Replace the mirror, which is damaged."""
         log.warning("the indexes of the space %r are damaged, and are built again", self._state.title)
+        self.rebuild()
+
+    def rebuild(self) -> None:
+        """Delete the mirror. The next turns build a new one, for the tables that are open."""
         if self._mirror is not None:
             self._mirror.close()
         if self._files is not None:

@@ -236,6 +236,10 @@ class StoredBlocks:
     def has_pins(self) -> bool:
         return bool(self._pins)
 
+    def outside_base(self) -> set[bytes]:
+        """Return the digests of the blocks that may be on disk, although the base does not name them."""
+        return (self._stored | self._maybe_stored) - digests_in(self.maps)
+
     def in_use(self, *others: Maps) -> set[bytes]:
         """Return the digests of the blocks that are pinned, kept for a join, or in ``others``."""
         # The maps usually share their lists, so each list is visited only once.

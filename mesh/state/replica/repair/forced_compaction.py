@@ -3,7 +3,7 @@
 A frame cannot be sent if its record is damaged, or if it was signed under a former secret of the mesh. A peer that
 lacks it could not apply the rest of that log either. So the space is compacted up to the heads of its logs, without
 waiting for the other members. A peer that is behind then receives the snapshot. The price is that a fork below those
-heads can no longer be undone.
+heads can no longer be undone. ``gossamer compact`` forces one too, to erase the frames of deleted values.
 
 A large space with readable frames is compacted from disk, on a thread. After damage only the live document has the
 data, and encoding its unpaged part blocks the event loop for about a second per 150,000 keys.
@@ -37,16 +37,26 @@ def on_damage(state: SpaceState) -> Actions:
 
 def on_former_secret(state: SpaceState) -> Actions:
     """Force a compaction because a peer asks for a frame that was signed under a former secret."""
+    yield from _force_readable(state, from_disk=False)
+
+
+def on_erasure(state: SpaceState) -> Actions:
+    """Force a compaction to erase deleted values. A long log needs several."""
+    # Only a compaction from disk records what later reveals a restored backup (``provenance.py``).
+    yield from _force_readable(state, from_disk=True)
+
+
+def _force_readable(state: SpaceState, *, from_disk: bool) -> Actions:
     if not state.compaction.is_forced:
         state.compaction.is_forced = True
         state.compaction.is_readable = True
         if may_have_diverged(state):
             # This disk may be a backup. Let a member reveal that before a new node receives the wrong history.
             yield Pause(PEER_WAIT_NS)
-        yield from _compact_when_free(state)
+        yield from _compact_when_free(state, from_disk=from_disk)
 
 
-def _compact_when_free(state: SpaceState) -> Actions:
+def _compact_when_free(state: SpaceState, *, from_disk: bool = False) -> Actions:
     """Compact as soon as no other job needs the base. If a gap remains, the next request for it tries again."""
     while True:
         yield TransactionEnd("forced_compaction")
@@ -54,9 +64,8 @@ def _compact_when_free(state: SpaceState) -> Actions:
             if checkpoints.are_used(state):
                 yield from _compact_checkpoint(state)
                 return
-            if (
-                state.compaction.is_readable and state.is_large
-            ):  # a long log is compacted in parts, one for each request
+            if state.compaction.is_readable and (from_disk or state.is_large):
+                # A long log is compacted in parts, one for each request.
                 state.compaction.is_forced = False
                 saved = {origin: log.saved for origin, log in state.logs.items()}
                 yield from compactor.compact(state, compactor.spans_of(state, saved))
