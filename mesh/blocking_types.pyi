@@ -516,6 +516,7 @@ class BlockingNode:
         *,
         all: bool = False,
         skip: str | Iterable[str] = ...,
+        encrypt_to: str | Iterable[str] | None = None,
         progress: Callable[[str, int, int], object] | None = None,
     ) -> Backup: ...
     def history(

@@ -291,12 +291,15 @@ class Node(CoreNode, Work):
         *,
         all: bool = False,
         skip: str | Iterable[str] = (),
+        encrypt_to: str | Iterable[str] | None = None,
         progress: Callable[[str, int, int], object] | None = None,
     ) -> Backup:
         """Copy this node's data, or with ``all`` that of every member with a disk, to ``file``. Returns the manifest.
 
         ``file`` holds private keys, so only its owner can read it. It is replaced only by a complete backup.
         ``progress(stage, done, total)`` receives numbers of bytes. See also ``verify_backup`` and ``restore_backup``.
+
+        ``encrypt_to`` is one or more public keys of age, and needs ``gossamer[age]``. Then ``file`` must not exist.
 
         Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. The other
         members are then in FILE.partial. One that has left after handing over all its data is not needed. If
@@ -308,7 +311,8 @@ class Node(CoreNode, Work):
         from mesh.extensions.backup.extension import BackupExtension
 
         skipped = [skip] if isinstance(skip, str) else [str(member) for member in skip]
-        return await write_backup(self._use(BackupExtension, "node.backup()").context, file, all, skipped, progress)
+        context = self._use(BackupExtension, "node.backup()").context
+        return await write_backup(context, file, all, skipped, encrypt_to, progress)
 
     async def history(
         self, id: str = "", *, state: str | Iterable[str] | None = None, name: str | None = None,

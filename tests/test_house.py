@@ -114,6 +114,7 @@ DOORS = (
     "mesh/cli/output/logs.py", "mesh/cli/output/json_logs.py",  # which thread of the program prints, or has crashed
     "mesh/cli/output/thread.py",  # how long a real reader is waited for
     "mesh/extensions/backup/file.py",  # when a real file was made
+    "mesh/extensions/backup/encryption.py",  # a thread encrypts a real file
     "mesh/cli/input/times.py",  # what `--since 1d` means now
     "mesh/extensions/http/tls.py",  # whether a certificate has expired
     "mesh/extensions/http/token_file.py",  # how long ago a real file has changed

@@ -13,7 +13,7 @@ from mesh.base.urls.url import without_passwords
 from mesh.cli.config.configuration import Configuration
 
 # These choose the node, or are good for one start. An invitation must not be stored.
-NOT_REPEATED = frozenset(("name", "mesh", "data", "invite", "restore", "member"))
+NOT_REPEATED = frozenset(("name", "mesh", "data", "invite", "restore", "member", "identity"))
 
 
 def given_options(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Collection, Iterable
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 from typing import Any
@@ -51,13 +51,18 @@ class _Plan:
 
 
 async def write_backup(
-    context: Context, file: str | os.PathLike[str], is_all: bool, skip: Collection[str], progress: Progress | None
+    context: Context,
+    file: str | os.PathLike[str],
+    is_all: bool,
+    skip: Collection[str],
+    encrypt_to: str | Iterable[str] | None,
+    progress: Progress | None,
 ) -> Backup:
     """See ``Node.backup``."""
     if context.is_simulated:
         raise BackupError("a simulated node has no files to back up. Use a real node")
     with explained(f"make the backup {file}"):
-        writer = BackupWriter(file)
+        writer = BackupWriter(file, encrypt_to)
         worker = Worker("backup")
         try:
             async with aclosing(collect(context, is_all, skip)) as items:

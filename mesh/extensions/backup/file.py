@@ -4,7 +4,7 @@
     manifest.json  ``Backup``
 
 ZIP's own checksums cover only the content of files. The last line also covers their names, and shows that the file is
-complete. All functions block.
+complete. An encrypted backup is the same content in the age format. All functions block.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ import shutil
 import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import IO, TypeAlias, cast
 
@@ -27,7 +28,9 @@ from mesh.base.errors import BackupError
 from mesh.base.loggers import escaping_logger
 from mesh.base.version import own_version
 from mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_directory
-from mesh.transport.system.files import replace, sync_folder
+from mesh.extensions.backup.age_keys import parse_recipients, read_identities
+from mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter, is_encrypted
+from mesh.transport.system.files import rename_new, replace, sync_folder
 from mesh.transport.system.private_files import create_private
 
 FORMAT = 1
@@ -39,6 +42,7 @@ BLOCK_BYTES = 1 << 20
 PARTIAL = ".partial"
 PREVIOUS = ".previous"
 SCRATCH_PREFIX = ".gossamer-backup-"
+SPARE_BYTES = 128 << 20  # a copy leaves this much of a volume, so that the node can still write
 
 log = escaping_logger("gossamer.backup")
 
@@ -109,6 +113,11 @@ class Stage:
         if self._progress is not None:
             self._progress(self._name, self._done, max(self._done, self._total))
 
+    def finish(self) -> None:
+        """Report the end, if the total was estimated too high."""
+        if self._done < self._total:
+            self.advance(self._total - self._done)
+
 
 def now() -> datetime:
     return datetime.now(UTC).replace(microsecond=0)
@@ -131,10 +140,17 @@ def explained(action: str) -> Iterator[None]:
         raise BackupError(f"cannot {action}: {failed}. Check the path, its permissions and the free space") from failed
 
 
+def make_scratch(parent: Path) -> Path:
+    """Create a private folder in ``parent``, and warn about those that earlier backups have left there."""
+    for other in parent.glob(f"{SCRATCH_PREFIX}*"):
+        log.warning("%s holds an unfinished backup, with keys. Delete it, unless that backup still runs", other)
+    return Path(tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=parent))
+
+
 class _HashedOutput:
     """A file wrapper that hashes what is written. It cannot seek, so ``zipfile`` writes each byte once."""
 
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes] | EncryptingWriter) -> None:
         self._file = file
         self.digest = hashlib.sha256()
         self.flush = file.flush
@@ -150,9 +166,12 @@ class BackupWriter:
     ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it. If members
     are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``. If ``path`` has a
     member that has left since, or one that has lost data since, it becomes PATH.previous.
+
+    An encrypted backup replaces no file. Without the private key, it cannot tell whether that file has more.
     """
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
+    def __init__(self, path: str | os.PathLike[str], encrypt_to: str | Iterable[str] | None = None) -> None:
+        self._recipients = [] if encrypt_to is None else parse_recipients(encrypt_to)
         self._path = Path(path).expanduser().resolve()
         if self._path.exists() and not self._path.is_file():
             raise BackupError(f"{path} is a folder or a device. Give the name of a file")
@@ -160,9 +179,9 @@ class BackupWriter:
             raise BackupError(f"{path} belongs to a node. Give the backup another name")
         if not self._path.parent.is_dir():
             raise BackupError(f"the folder {self._path.parent} does not exist. Create it first")
-        for other in self._path.parent.glob(f"{SCRATCH_PREFIX}*"):
-            log.warning("%s holds an unfinished backup, with keys. Delete it, unless that backup still runs", other)
-        self.scratch = Path(tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=self._path.parent))
+        if self._recipients and self._path.exists():
+            raise BackupError(f"{path} exists, and an encrypted backup replaces no file. Put the date into its name")
+        self.scratch = make_scratch(self._path.parent)
         self._draft = self.scratch / "draft"
         self._opened = ExitStack()
         self._entry = ExitStack()
@@ -171,7 +190,10 @@ class BackupWriter:
     def begin(self, backup: Backup) -> None:
         self._backup = backup
         self._file = self._opened.enter_context(create_private(self._draft))
-        self._output = _HashedOutput(self._file)
+        self._encryption: EncryptingWriter | None = None
+        if self._recipients:
+            self._encryption = self._opened.enter_context(closing(EncryptingWriter(self._file, self._recipients)))
+        self._output = _HashedOutput(self._encryption or self._file)
         self._zip = self._opened.enter_context(zipfile.ZipFile(cast(IO[bytes], self._output), "w"))
         self._opened.push(self._entry)
         self._zip.writestr(zipfile.ZipInfo(MANIFEST), msgspec.json.format(msgspec.json.encode(backup)))
@@ -191,15 +213,22 @@ class BackupWriter:
             raise BackupError("the data does not match its manifest, so no backup was written. Try again")
         self._entry.close()
         self._zip.close()
-        self._file.write(_trailer(self._output.digest.hexdigest()))
+        self._output.write(_trailer(self._output.digest.hexdigest()))
+        if self._encryption is not None:
+            self._encryption.close()
         self._file.flush()
         os.fsync(self._file.fileno())
         self._file.close()
         missing = self._backup.missing
         target = self._path.with_name(self._path.name + PARTIAL) if missing else self._path
-        if not missing:
-            self._keep_previous()
-        replace(self._draft, target)
+        if self._recipients:
+            if missing:
+                target = _unused_name(target)
+            rename_new(self._draft, target)
+        else:
+            if not missing:
+                self._keep_previous()
+            replace(self._draft, target)
         sync_folder(target.parent)
         if missing:
             saved = ", ".join(member.name for member in self._backup.members)
@@ -216,6 +245,11 @@ class BackupWriter:
         damaged = {member.id for member in self._backup.members if member.damaged_records}
         earlier = _members_in(self._path) if left or damaged else ()
         previous = self._path.with_name(self._path.name + PREVIOUS)
+        if earlier is None:
+            previous = _unused_name(previous)
+            replace(self._path, previous)
+            log.warning("the previous backup is encrypted, and may have data that this lacks. It is now %s", previous)
+            return
         omitted = [member.name for member in earlier if member.name in left and member.id not in included]
         was_complete = bool(earlier) and not any(member.damaged_records for member in earlier)
         has_new_loss = any(member.id in damaged and not member.damaged_records for member in earlier)
@@ -240,12 +274,29 @@ class BackupWriter:
         shutil.rmtree(self.scratch, ignore_errors=True)
 
 
+@contextmanager
+def read_backup(
+    file: IO[bytes], identity: str | os.PathLike[str] | None, progress: Progress | None
+) -> Iterator[BackupReader]:
+    """Verify a plain or encrypted backup, and yield its reader. Raises ``BackupError`` and ``OSError``."""
+    stage = Stage(progress, "verifying", os.fstat(file.fileno()).st_size - TRAILER_BYTES)
+    if not is_encrypted(file):
+        yield BackupReader(file, stage)
+        return
+    if identity is None:
+        raise BackupError(
+            f"{file.name} is encrypted. Give the file of its private key with --identity (in Python, identity=)"
+        )
+    with closing(DecryptingReader(file, read_identities(identity))) as plain:
+        yield BackupReader(cast(IO[bytes], plain), stage)
+
+
 class BackupReader:
     """A backup whose every byte has been checked. Raises ``BackupError``."""
 
-    def __init__(self, file: IO[bytes], progress: Progress | None) -> None:
+    def __init__(self, file: IO[bytes], verifying: Stage) -> None:
         self._name = file.name
-        self._check_sum(file, progress)
+        self._check_sum(file, verifying)
         try:
             self._zip = zipfile.ZipFile(file)
             self.backup = self._read_manifest()
@@ -262,23 +313,24 @@ class BackupReader:
         except (zipfile.BadZipFile, EOFError) as wrong:
             raise self._damaged(f"{name} cannot be read") from wrong
 
-    def _check_sum(self, file: IO[bytes], progress: Progress | None) -> None:
-        size = max(0, file.seek(0, os.SEEK_END) - TRAILER_BYTES)
-        file.seek(size)
-        trailer = file.read(TRAILER_BYTES)
-        file.seek(0)
+    def _check_sum(self, file: IO[bytes], stage: Stage) -> None:
+        """Read the file once and in order, since seeking in an encrypted one is slow."""
+        digest = hashlib.sha256()
+        start = file.read(TRAILER_BYTES)
+        trailer = start  # the last bytes so far, which are not hashed yet
+        while block := file.read(BLOCK_BYTES):
+            unhashed = trailer + block
+            digest.update(memoryview(unhashed)[:-TRAILER_BYTES])
+            trailer = unhashed[-TRAILER_BYTES:]
+            stage.advance(len(block))
+        stage.finish()
         if not trailer.startswith(TRAILER):
-            if MANIFEST.encode() in file.read(64):
+            if MANIFEST.encode() in start[:64]:
                 raise self._damaged("the checksum at the end of the file is missing")
             raise BackupError(
                 f"{self._name} is not a backup, or is damaged. Give a file of `gossamer backup`, "
                 "and unpack it first if you have compressed it"
             )
-        digest = hashlib.sha256()
-        stage = Stage(progress, "verifying", size)
-        while block := file.read(min(BLOCK_BYTES, size - file.tell())):
-            digest.update(block)
-            stage.advance(len(block))
         if trailer != _trailer(digest.hexdigest()):
             raise self._damaged("its checksum does not match")
 
@@ -299,9 +351,20 @@ def is_valid(member: BackupMember) -> bool:
     return set(REQUIRED_FILES) <= names <= set(FILES) and min(member.files.values()) > 0
 
 
-def _members_in(path: Path) -> tuple[BackupMember, ...]:
-    """Return the members in a backup's manifest, unverified, or none if ``path`` is not a backup."""
+def _unused_name(path: Path) -> Path:
+    """Return ``path`` or, if that exists, the first of PATH-2, PATH-3 and so on that does not."""
+    if not path.exists():
+        return path
+    numbered = (path.with_name(f"{path.name}-{number}") for number in count(2))
+    return next(other for other in numbered if not other.exists())
+
+
+def _members_in(path: Path) -> tuple[BackupMember, ...] | None:
+    """Return the members in a backup's manifest, unverified, or ``None`` if it is encrypted. Other files have none."""
     try:
+        with path.open("rb") as file:
+            if is_encrypted(file):
+                return None
         with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
             return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup).members
     except (FileNotFoundError, zipfile.BadZipFile, KeyError, msgspec.MsgspecError):

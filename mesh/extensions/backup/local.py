@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
-from contextlib import ExitStack, closing
+import shutil
+import tempfile
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -13,6 +15,7 @@ from mesh.core.directory_copy import DirectoryCopy, is_data_directory
 from mesh.core.directory_restore import require_empty, restoring
 from mesh.extensions.backup.file import (
     BLOCK_BYTES,
+    SPARE_BYTES,
     Backup,
     BackupMember,
     BackupReader,
@@ -20,13 +23,19 @@ from mesh.extensions.backup.file import (
     Progress,
     Stage,
     explained,
+    make_scratch,
     now,
+    read_backup,
 )
 from mesh.transport.system.private_files import create_private
 
 
 def create_backup(
-    file: str | os.PathLike[str], data: str | os.PathLike[str], *, progress: Progress | None = None
+    file: str | os.PathLike[str],
+    data: str | os.PathLike[str],
+    *,
+    encrypt_to: str | Iterable[str] | None = None,
+    progress: Progress | None = None,
 ) -> Backup:
     """Copy the data directory ``data`` to ``file``, and return the manifest. Its node may be running or stopped.
 
@@ -34,10 +43,13 @@ def create_backup(
     private keys, so only its owner can read it. It is replaced only by a complete backup, and its folder needs twice
     the size of the data meanwhile. ``progress(stage, done, total)`` receives numbers of bytes.
 
+    ``encrypt_to`` is one or more public keys of age, and needs ``gossamer[age]``. Then ``file`` must not exist, and the
+    temporary copy is in ``data``, or else in the system's temporary folder.
+
     This blocks. Use ``Node.backup`` on an event loop, and for all members. Raises ``BackupError``, and ``StorageFault``
     if ``data`` is damaged.
     """
-    return back_up_directories(file, directories_in(Path(data).expanduser()), progress)
+    return back_up_directories(file, directories_in(Path(data).expanduser()), encrypt_to, progress)
 
 
 def directories_in(data: Path) -> dict[str, Path]:
@@ -50,18 +62,26 @@ def directories_in(data: Path) -> dict[str, Path]:
 
 
 def back_up_directories(
-    file: str | os.PathLike[str], directories: Mapping[str, Path], progress: Progress | None
+    file: str | os.PathLike[str],
+    directories: Mapping[str, Path],
+    encrypt_to: str | Iterable[str] | None,
+    progress: Progress | None,
 ) -> Backup:
     """``create_backup`` for these directories. A key names the node if its directory does not."""
     with explained(f"make the backup {file}"), ExitStack() as opened:
-        writer = opened.enter_context(closing(BackupWriter(file)))
+        writer = opened.enter_context(closing(BackupWriter(file, encrypt_to)))
+        scratch_folders = opened.enter_context(ExitStack())  # removed after the copies in them are closed
         created = now()
         copies = {name: opened.enter_context(closing(DirectoryCopy(path))) for name, path in directories.items()}
         for copy in copies.values():
             copy.begin()
         members = []
         for name, copy in copies.items():
-            files = copy.take(writer.scratch, Stage(progress, f"copying {name}", copy.size).advance)
+            scratch = writer.scratch
+            if encrypt_to is not None:
+                scratch = _scratch_for_plain_copy(directories[name], copy.size)
+                scratch_folders.callback(shutil.rmtree, scratch, ignore_errors=True)
+            files = copy.take(scratch, Stage(progress, f"copying {name}", copy.size).advance)
             members.append(BackupMember(copy.node_name() or name, copy.node_id(), files, copy.damaged_records))
         if len({member.id for member in members}) < len(members):
             raise BackupError(f"some of {', '.join(copies)} are copies of one node. Give one data directory")
@@ -76,13 +96,29 @@ def back_up_directories(
     return backup
 
 
-def verify_backup(file: str | os.PathLike[str], *, progress: Progress | None = None) -> Backup:
+def _scratch_for_plain_copy(directory: Path, size: int) -> Path:
+    """Prefer the data directory, which has the same data in plain. The system's temporary folder may be in memory."""
+    with suppress(OSError):  # it may be read-only
+        if shutil.disk_usage(directory).free >= size + SPARE_BYTES:
+            return make_scratch(directory)
+    return make_scratch(Path(tempfile.gettempdir()))
+
+
+def verify_backup(
+    file: str | os.PathLike[str], *, identity: str | os.PathLike[str] | None = None, progress: Progress | None = None
+) -> Backup:
     """Check every byte of a backup, and return its manifest. Raises ``BackupError`` if it is damaged or incomplete.
+
+    An encrypted backup needs ``identity``: the path of a file that ``age-keygen`` wrote, or its content.
 
     Records that were already damaged on a node's disk are not an error: see ``BackupMember.damaged_records``.
     """
-    with explained(f"read {file}"), Path(file).expanduser().open("rb") as source:
-        return BackupReader(source, progress).backup
+    with (
+        explained(f"read {file}"),
+        Path(file).expanduser().open("rb") as source,
+        read_backup(source, identity, progress) as reader,
+    ):
+        return reader.backup
 
 
 def restore_backup(
@@ -91,12 +127,14 @@ def restore_backup(
     *,
     member: str | None = None,
     as_copy: bool = False,
+    identity: str | os.PathLike[str] | None = None,
     progress: Progress | None = None,
 ) -> BackupMember:
     """Make the data directory ``data`` from a backup, and return the member that it belongs to.
 
     ``data`` must be new or empty. ``member`` is a name or an id, and is needed if the backup has several. A node that
     starts there knows that it was restored, and holds its open tasks. With ``as_copy`` it cannot meet its mesh.
+    An encrypted backup needs ``identity``, as in ``verify_backup``.
 
     A version of gossamer that writes format 3 or earlier knows no restores. It continues open tasks at once, which can
     repeat a ``once``.
@@ -106,10 +144,10 @@ def restore_backup(
     directory = Path(data).expanduser()
     with explained(f"restore {file} to {data}"), Path(file).expanduser().open("rb") as source:
         require_empty(directory)
-        reader = BackupReader(source, progress)
-        chosen = choose_member(reader.backup, member)
-        with restoring(directory, as_copy=as_copy) as draft:
-            unpack(reader, chosen, draft, progress)
+        with read_backup(source, identity, progress) as reader:
+            chosen = choose_member(reader.backup, member)
+            with restoring(directory, as_copy=as_copy) as draft:
+                unpack(reader, chosen, draft, progress)
     return chosen
 
 

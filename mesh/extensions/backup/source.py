@@ -11,12 +11,11 @@ from typing import Any
 
 from mesh.base.errors import BackupError
 from mesh.core.directory_copy import DirectoryCopy
-from mesh.extensions.backup.file import BLOCK_BYTES, explained
+from mesh.extensions.backup.file import BLOCK_BYTES, SPARE_BYTES, explained
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.system.private_files import make_private_folder
 
 ITEM_BYTES = 64 << 10  # several fit into the window of a stream
-SPARE_BYTES = 128 << 20  # a copy leaves this much of a volume, so that the node can still write
 
 
 async def read_directory(

@@ -23,20 +23,37 @@ if TYPE_CHECKING:
 STATUS_WAIT_S = 5.0
 DAMAGED_REMEDY = "the other records can be restored. Keep an earlier backup too, and run `gossamer check` on that node"
 
+identity_option = click.option(
+    "--identity", type=PathName(dir_okay=False), metavar="FILE", help="The private key of an encrypted backup."
+)
+
 
 @command()
 @click.argument("file", type=PathName(dir_okay=False, readable=False))
 @click.option("--all", "is_all", is_flag=True, help="Every member that has a disk, through a running node.")
 @click.option("--skip", metavar="NAME", multiple=True, help="With --all: leave out this name or id. May be repeated.")
 @click.option("--verify", is_flag=True, help="Only verify FILE and list its contents.")
+@click.option("--encrypt-to", metavar="RECIPIENT", multiple=True, help="A public key of age. May be repeated.")
+@identity_option
 @node_options
 def backup(
-    file: Path, is_all: bool, skip: tuple[str, ...], verify: bool, data: Path | None, mesh: str | None, as_json: bool
+    file: Path,
+    is_all: bool,
+    skip: tuple[str, ...],
+    verify: bool,
+    encrypt_to: tuple[str, ...],
+    identity: Path | None,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
 ) -> None:
     """Copy a running or stopped node, or all members, to FILE.
 
     FILE has private keys, so only its owner can read it. It is replaced only by a finished backup. With the folder of
     a crew, --data means all its nodes. A temporary copy of the data is beside FILE or, with --all, on each member.
+
+    With --encrypt-to, FILE must not exist, and no plain data is written beside it. `age-keygen` makes the keys. Only
+    --verify and a restore need the private one.
 
     If a member with a disk is offline or refuses, --all writes the others to FILE.partial, and fails. A member that
     has left after handing over all its data is not needed. If FILE has that member, it is kept as FILE.previous. With
@@ -53,15 +70,19 @@ def backup(
         raise click.UsageError("--verify checks an existing file, so it cannot be combined with --all")
     if skip and not is_all:
         raise click.UsageError("--skip needs --all")
+    if verify and encrypt_to:
+        raise click.UsageError("--verify checks an existing file, so it takes --identity instead of --encrypt-to")
+    if identity is not None and not verify:
+        raise click.UsageError("--identity needs --verify. To encrypt a backup, give the public key to --encrypt-to")
     if str(file) == "-":
         raise click.UsageError("a backup needs a file, and cannot use standard input or output")
     with _working() as progress:
         if verify:
-            manifest = verify_backup(file, progress=progress)
+            manifest = verify_backup(file, identity=identity, progress=progress)
         elif is_all:
-            manifest = _back_up_all(file, skip, data, mesh, progress)
+            manifest = _back_up_all(file, skip, encrypt_to or None, data, mesh, progress)
         else:
-            manifest = back_up_directories(file, _directories(data, mesh), progress)
+            manifest = back_up_directories(file, _directories(data, mesh), encrypt_to or None, progress)
     damaged = [f"{member.name} ({member.damaged_records})" for member in manifest.members if member.damaged_records]
     verdict = "matches its checksum" if damaged or manifest.missing else "is intact"
     _show(manifest, f"{file} {verdict}" if verify else f"wrote {file}", Output(json=as_json))
@@ -84,8 +105,9 @@ def backup(
 )
 @click.option("--member", metavar="NAME", help="Name or id of the member, if FILE has several.")
 @click.option("--as-copy", is_flag=True, help="Make a copy for inspection, which cannot join the original mesh.")
+@identity_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: bool) -> None:
+def restore(file: Path, data: Path, member: str | None, as_copy: bool, identity: Path | None, as_json: bool) -> None:
     """Make a data directory from the backup in FILE.
 
     A damaged or incomplete file is refused before anything is written. If root restores into a folder that is private
@@ -102,7 +124,7 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
 
     with _working() as progress:
         owner = other_owner(data)
-        restored = restore_backup(file, data, member=member, as_copy=as_copy, progress=progress)
+        restored = restore_backup(file, data, member=member, as_copy=as_copy, identity=identity, progress=progress)
         if owner is not None and owner.is_service:
             with explained(f"give {data} to the user {owner.user}"):
                 give_to(owner)
@@ -159,14 +181,19 @@ def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
 
 
 def _back_up_all(
-    file: Path, skip: tuple[str, ...], data: Path | None, mesh: str | None, progress: ProgressLine
+    file: Path,
+    skip: tuple[str, ...],
+    encrypt_to: tuple[str, ...] | None,
+    data: Path | None,
+    mesh: str | None,
+    progress: ProgressLine,
 ) -> Backup:
     import msgspec
 
     from mesh.extensions.backup.file import Backup, BackupWriter, Stage, explained
 
     client = client_of(data, mesh, is_any=True)
-    with client, explained(f"make the backup {file}"), closing(BackupWriter(file)) as writer:
+    with client, explained(f"make the backup {file}"), closing(BackupWriter(file, encrypt_to)) as writer:
         progress("the members copy their data", 0, 0)
         items = client.stream("backup", skip=skip, accepts_partial=True)
         manifest = msgspec.convert(next(items), Backup)

@@ -13,26 +13,30 @@ from mesh.control.errors import ControlError
 from mesh.core.directory_copy import is_data_directory
 from mesh.core.directory_restore import require_empty, restoring
 from mesh.core.stopped_node import stored_mesh
-from mesh.extensions.backup.file import BackupMember, BackupReader, explained
+from mesh.extensions.backup.file import BackupMember, BackupReader, explained, read_backup
 from mesh.extensions.backup.local import choose_member, unpack
 from mesh.trust.invite import Invite
 
 HELD_TASKS = "never start the original again. To see the tasks that wait for you: gossamer task list --held"
 
 
-def check_restore(file: Path, member: str | None, options: UpOptions, name: str, data: Path) -> None:
+def check_restore(
+    file: Path, identity: Path | None, member: str | None, options: UpOptions, name: str, data: Path
+) -> None:
     """Verify the backup that a start would restore."""
     if not is_data_directory(data):
-        with _opened(file, data) as reader:
+        with _opened(file, identity, data) as reader:
             _choose(reader, member, options, name)
 
 
-def restore_if_empty(file: Path, member: str | None, options: UpOptions, name: str, data: Path) -> None:
+def restore_if_empty(
+    file: Path, identity: Path | None, member: str | None, options: UpOptions, name: str, data: Path
+) -> None:
     """Fill ``data`` from the backup, unless a node has used it. After a failure it is as before."""
     if is_data_directory(data):
         complain(f"{file} is not restored, since {data} already has a node", "to replace that, move the directory away")
         return
-    with _opened(file, data) as reader:
+    with _opened(file, identity, data) as reader:
         chosen = _choose(reader, member, options, name)
         with restoring(data, as_copy=False) as draft:
             unpack(reader, chosen, draft, None)
@@ -44,11 +48,12 @@ def restore_if_empty(file: Path, member: str | None, options: UpOptions, name: s
 
 
 @contextmanager
-def _opened(file: Path, data: Path) -> Iterator[BackupReader]:
+def _opened(file: Path, identity: Path | None, data: Path) -> Iterator[BackupReader]:
     try:
         with explained(f"restore {file} to {data}"), file.open("rb") as source:
             require_empty(data)
-            yield BackupReader(source, None)
+            with read_backup(source, identity, None) as reader:
+                yield reader
     except (MeshError, StorageFault) as failed:
         raise ControlError(str(failed)) from None
 

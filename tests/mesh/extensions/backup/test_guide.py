@@ -8,6 +8,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,7 +21,9 @@ from tests.test_docs import ROOT, blocks
 
 NAMES = ("office", "hall", "cellar", "attic", "porch")
 ON_LOOPBACK = {"GOSSAMER_NO_DISCOVERY": "1", "GOSSAMER_LISTEN": "127.0.0.1:0"}
-*GUIDE, CHECK, ACCEPT_LOSS = re.findall(r"^gossamer (.*)", (ROOT / "docs/backup.md").read_text(encoding="utf-8"), re.M)
+PAGE = (ROOT / "docs/backup.md").read_text(encoding="utf-8")
+ENCRYPTION = PAGE[PAGE.index("## Encrypt a backup") : PAGE.index("## After a restore")]
+*GUIDE, CHECK, ACCEPT_LOSS = re.findall(r"^gossamer (.*)", PAGE.replace(ENCRYPTION, ""), re.M)
 
 
 def start_all(nodes: Nodes) -> list[subprocess.Popen[str]]:
@@ -140,6 +143,30 @@ def test_the_guide_word_for_word_with_default_directories(tmp_path: Path, monkey
                 assert run("get price") == "10"
         run(CHECK)
         run(ACCEPT_LOSS)
+
+
+def in_shell(line: str) -> list[str]:
+    """The arguments of a process that runs a line of a guide."""
+    return ["sh", "-c", "exec " + re.sub("^gossamer", f"{shlex.quote(sys.executable)} -m mesh.cli", line)]
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+@pytest.mark.skipif(shutil.which("age") is None, reason="it needs the program age")
+def test_an_encrypted_backup_is_read_by_each_command_and_by_age(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with Nodes(tmp_path) as nodes:
+        original = nodes.start("office", "--data", "office", program=None)
+        nodes.json("put", "price", "10")
+        for line in re.findall(r"^(?:gossamer|age)\b.*", ENCRYPTION, re.M):
+            subprocess.run(in_shell(line), env=nodes.home, check=True)
+        (member,) = nodes.json("backup", "--verify", "plain.backup")["members"]
+        original.kill()
+        original.wait()
+        nodes.start("office", "--data", "new", "--restore", "monday.age", "--identity", "backup.key", program=None)
+        assert nodes.ready["office"]["id"] == member["id"]
+        assert nodes.json("get", "price", "--data", "new") == 10
+    assert Path("restored/node.key").read_bytes() == Path("office/node.key").read_bytes()
 
 
 def test_the_program_of_the_guide(tmp_path: Path, monkeypatch, capsys) -> None:

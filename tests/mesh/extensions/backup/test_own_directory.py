@@ -35,7 +35,8 @@ async def started(file: str, name: str | None = None, member: str | None = None,
         name=name, mesh=mesh, secret_file=None, open=False, listen="127.0.0.1:0", join=(), discovery=False, data=None,
         json=False, chaos=False,
     )  # fmt: skip
-    node, _ = await start_node(options.with_plugins([RestorePlugin], {"restore": Path(file), "member": member}))
+    given = {"restore": Path(file), "member": member, "identity": None}
+    node, _ = await start_node(options.with_plugins([RestorePlugin], given))
     await node.stop()
     return str(node.id)
 
