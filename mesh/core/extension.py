@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapp
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeAlias, TypeVar
 
 from mesh.base.dangers import Dangers
 from mesh.base.errors import Closed, RequestTimeout
@@ -64,6 +64,17 @@ class Reports:
     status: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
     invite: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
     explain: list[Callable[[], list[dict[str, Any]]]] = field(default_factory=list)
+
+
+class StoredItem(NamedTuple):
+    """Something of which a node has a copy, such as a task. A copy with a higher ``seq`` supersedes it.
+
+    A backup needs it until the wall time ``until_ms``, or for ever if that is ``None``.
+    """
+
+    name: str
+    seq: int
+    until_ms: int | None
 
 
 class Extension:
@@ -149,6 +160,11 @@ class Extension:
         A node with ``keeper=False`` calls this repeatedly until it returns True.
         """
         return True
+
+    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+        """Yield what this node keeps for the mesh outside of spaces. By default that is nothing."""
+        return
+        yield
 
     def close(self) -> None:
         """The node ends, also after a start that failed. It cancels what ``Context.spawn`` has started."""
@@ -367,6 +383,10 @@ class Context:
     def extension(self, kind: type[E]) -> E:
         """Return the instance of an extension that runs on this context."""
         return kind.of(self.node)
+
+    def _own_extensions(self) -> list[Extension]:
+        """Return the extensions that run on this context."""
+        return [*self.node._extensions.values()]
 
     def within(self, namespace: str) -> Context:
         """Return the context that serves ``namespace``.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from mesh.core.context_members import ContextMembers
@@ -45,6 +45,12 @@ class LocalDisk:
     def has_private_records(self) -> bool:
         """Whether the program has a record in a ``node.store``. Raises ``StorageFault``."""
         return not all(map(is_own_space, records.streams(self._storage, (records.STORE,))))
+
+    def private_logs(self) -> Iterator[tuple[str, str, int, bool]]:
+        """Yield each log of the private spaces: its stream, actor and length, and whether the other logs imply it."""
+        for replica in self._spaces.holders.private_replicas():
+            for actor, seq in replica.doc.clock.items():
+                yield replica.name, actor, seq, replica.state.is_finished(actor)
 
     @property
     def can_write(self) -> bool:

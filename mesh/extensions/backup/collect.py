@@ -24,15 +24,18 @@ from mesh.extensions.backup.file import (
     explained,
     incomplete,
     is_valid,
+    log,
     now,
 )
-from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST
+from mesh.extensions.backup.private_data import POSITIONS_MAX, Position, look_up
+from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST, LOOK_UP_REQUEST
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.identity import NodeId
 
 COPY_S = 3600.0  # timeout for a member to copy its directory
 BLOCK_S = 120.0  # timeout for its next block
 ASK_S = 10.0
+LOOK_UP_S = 60.0  # the member reads the headers of all its private blobs and tasks
 TRIES = 3
 RETRY_S = 2.0  # time for a link to open again
 OUTDATED = "the member is refused as outdated, so upgrade it or back it up on its own machine"
@@ -127,6 +130,7 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
         _emptied(context, asked),
     )
     seen = set(present)
+    left: dict[NodeId, str] = {}
     for member, absent in zip(asked, answers, strict=True):
         if isinstance(absent, BackupError):
             plan.missing.append(str(absent))
@@ -141,7 +145,7 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
             if is_skipped(id, name):
                 plan.skipped.append(name)
             elif str(id) in emptied:
-                plan.left.append(name)
+                left[id] = name
             else:
                 retire = f"run `gossamer retire {id.short}` on {context.members.name_of(member)}"
                 plan.missing.append(f"{name} ({id.short}) is offline, so start it, or {retire} if it will not return")
@@ -149,6 +153,15 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
     skip = set(skip) - set(plan.skipped)
     plan.ids = [id for id, name in present.items() if not is_skipped(id, name)]
     plan.skipped += [name for id, name in present.items() if is_skipped(id, name)]
+    lacking = await _lacking(context, plan.ids, {position for id in left for position in emptied[str(id)]})
+    for id, name in left.items():
+        if lacking.isdisjoint(emptied[str(id)]):
+            plan.left.append(name)
+        else:
+            plan.missing.append(
+                f"{name} ({id.short}) is offline, and has private data that no member in this backup has, "
+                f"so start it, or run `gossamer retire {id.short}` if it will not return"
+            )
     for name in context.outdated_nodes():
         if name in skip:
             plan.skipped.append(name)
@@ -171,11 +184,53 @@ async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
         raise BackupError(f"{context.members.name_of(member)} cannot be backed up: {failed}") from failed
 
 
-async def _emptied(context: Context, asked: Collection[NodeId]) -> set[str]:
-    """The ids of the members that have left with nothing of their own: one member reports it, and none denies it."""
-    reports = await asyncio.gather(*(report_of(context, member) for member in asked))
-    verdicts = [pair for report in reports if report is not None for pair in report.departures.items()]
-    return {id for id, is_empty in verdicts if is_empty} - {id for id, is_empty in verdicts if not is_empty}
+async def _emptied(context: Context, asked: Collection[NodeId]) -> dict[str, set[Position]]:
+    """The ids of the members that have left with nothing of their own but private data, and the positions of that.
+
+    A member counts if one reports it, and none denies it.
+    """
+    answers = await asyncio.gather(*(report_of(context, member) for member in asked))
+    reports = [report for report in answers if report is not None]
+    verdicts = [pair for report in reports for pair in report.departures.items()]
+    emptied = {id for id, is_empty in verdicts if is_empty} - {id for id, is_empty in verdicts if not is_empty}
+    return {id: {position for report in reports for position in report.positions.get(id, ())} for id in emptied}
+
+
+async def _lacking(context: Context, included: Collection[NodeId], positions: set[Position]) -> set[Position]:
+    """Return the positions that a backup needs, and that none of the ``included`` members has reached."""
+    now_ms = context.now_ms()
+    lacking = {position for position in positions if position.is_needed(now_ms)}
+    # A node that takes backups has the role admin, so it is in every private namespace.
+    authorized = {id for private in context.private.values() for id in private.peers if id in included}
+    older = []
+    for member in sorted(authorized, key=lambda id: (id != context.id, id)):
+        try:
+            reached = await _look_up(context, member, sorted({position.key for position in lacking}))
+        except NoHandler:
+            older.append(context.members.name_of(member))
+        except (MeshError, msgspec.ValidationError) as failed:
+            log.warning("cannot tell which private data %s has: %s", context.members.name_of(member), failed)
+        else:
+            lacking = {position for position in lacking if reached.get(position.key, 0) < position.seq}
+    if lacking and older:
+        log.warning(
+            "this backup may lack private data of members that have left. To check that, upgrade %s", ", ".join(older)
+        )
+        return set()
+    return lacking
+
+
+async def _look_up(context: Context, member: NodeId, keys: list[int]) -> dict[int, int]:
+    """Return how far ``member`` has the private data with these keys."""
+    reached: dict[int, int] = {}
+    for start in range(0, len(keys), POSITIONS_MAX):
+        batch = keys[start : start + POSITIONS_MAX]
+        if member == context.id:
+            reached.update(await look_up(context, batch))
+        else:
+            answer = await context.query(member, LOOK_UP_REQUEST, batch, timeout=LOOK_UP_S)
+            reached.update(msgspec.convert(answer, list[tuple[int, int]]))
+    return reached
 
 
 async def report_of(context: Context, member: NodeId) -> Report | None:

@@ -3,32 +3,46 @@
 Only the member that leaves knows whether its disk keeps something of its own, so it sends a note to the others. A note
 can be lost. The member then counts as missing, which is the safe side.
 
+A member with private data sends its positions instead (``private_data.py``). They mean that it has handed over all
+else. Since that is one note, the loss of the positions cannot make the member look empty.
+
 A note describes the moment of the stop. The member may run again without reaching another, so a backup never claims to
 have all of its data, and keeps the last file that has the member.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
 from mesh.base.errors import StorageFault
 from mesh.core.extension import Context, Peer
-from mesh.extensions.backup.rights import DEPARTURE_NOTE
+from mesh.extensions.backup.private_data import POSITIONS_MAX, Position, needed_in, of_spaces
+from mesh.extensions.backup.rights import DEPARTURE_NOTE, POSITIONS_NOTE
 from mesh.transport.identity import NodeId
 
 TABLE = "departures"
+PRIVATE_TABLE = "private_departures"  # those with positions, which release 0.6 cannot read
+POSITIONS_VERSION = 6  # the first version of the protocol with ``POSITIONS_NOTE``
 DEPARTURES_MAX = 4096  # as many as a node remembers former members
 IS_EMPTY = b"\1"
 KEEPS_DATA = b"\0"
 
+_decode_positions = msgspec.msgpack.Decoder(
+    Annotated[tuple[Position, ...], msgspec.Meta(max_length=POSITIONS_MAX)]
+).decode
+
 
 class Departure(NamedTuple):
-    """A leaving member's note. ``is_empty``: it has handed over all its data. ``incarnation``: when it sent this."""
+    """A leaving member's note, which it sent in that ``incarnation``.
+
+    ``is_empty``: it has handed over all its data, except perhaps the private data at ``positions``.
+    """
 
     is_empty: bool
     incarnation: int
+    positions: tuple[Position, ...] = ()
 
 
 class Departures:
@@ -37,10 +51,15 @@ class Departures:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._table = context.disk.table(TABLE)
+        self._private_table = context.disk.table(PRIVATE_TABLE)
         self._known = {
-            NodeId(key): msgspec.msgpack.decode(raw, type=Departure) for key, raw in self._table.scan(b"", b"\xff" * 33)
+            NodeId(key): msgspec.msgpack.decode(raw, type=Departure)
+            for table in (self._private_table, self._table)
+            for key, raw in table.scan(b"", b"\xff" * 33)
         }
+        self._own: list[tuple[Context, list[Position]]] = []  # this node's blobs and tasks, by private namespace
         context.listen(DEPARTURE_NOTE, self._on_note)
+        context.listen(POSITIONS_NOTE, self._on_positions)
         context.on_members(self._forget_outdated)
 
     def verdicts(self) -> dict[NodeId, bool]:
@@ -49,15 +68,37 @@ class Departures:
         # Another node may have a note of an earlier run of a member that this one saw fail.
         return verdicts | dict.fromkeys(self._context.members.absences(), False)
 
+    def positions(self) -> dict[str, tuple[Position, ...]]:
+        """The private data of the members that have left, by id."""
+        return {str(member): departure.positions for member, departure in self._known.items() if departure.positions}
+
+    async def prepare(self) -> None:
+        """List this node's private blobs and tasks for ``announce``, while their stores are still open."""
+        self._own = [(private, await needed_in(private)) for private in [*self._context.private.values()]]
+
     def announce(self) -> None:
         """Notify the other members whether this node leaves data behind. Call this after the hand-over."""
         context = self._context
         me = context.peers[context.id]
         others = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present and peer is not me]
-        has_successor = any(_stays(peer) and peer.keeping == "yes" for peer in others)
-        is_empty = has_successor and not self._keeps_data()
+        successors = [peer.id for peer in others if _stays(peer) and peer.keeping == "yes"]
+        positions = self._own_positions(successors)
+        is_empty = bool(successors) and not self._keeps_data() and len(positions) <= POSITIONS_MAX
+        encoded = msgspec.msgpack.encode(positions)
         for peer in others:
-            context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
+            if is_empty and positions and peer.version >= POSITIONS_VERSION:
+                context.send(peer.id, POSITIONS_NOTE, encoded)
+            else:
+                context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
+
+    def _own_positions(self, successors: list[NodeId]) -> list[Position]:
+        now_ms = self._context.now_ms()
+        positions = [position for position in of_spaces(self._context) if position.is_needed(now_ms)]
+        for private, blobs_and_tasks in self._own:
+            # With a successor in the namespace, the hand-over has moved these, or has reported them as left behind.
+            if not any(map(private.rights.may_keep, successors)):
+                positions += blobs_and_tasks
+        return positions
 
     def _keeps_data(self) -> bool:
         context = self._context
@@ -70,21 +111,40 @@ class Departures:
             return True
 
     def _on_note(self, sender: NodeId, body: bytes) -> None:
+        self._record(sender, is_empty=body == IS_EMPTY)
+
+    def _on_positions(self, sender: NodeId, body: bytes) -> None:
+        try:
+            positions = _decode_positions(body)
+        except msgspec.DecodeError:
+            self._record(sender, is_empty=False)
+        else:
+            self._record(sender, is_empty=True, positions=positions)
+
+    def _record(self, sender: NodeId, *, is_empty: bool, positions: tuple[Position, ...] = ()) -> None:
         peer = self._context.peers.get(sender)
         if peer is None or (sender not in self._known and len(self._known) >= DEPARTURES_MAX):
             return
-        departure = Departure(body == IS_EMPTY, peer.incarnation)
-        if self._known.get(sender) != departure:
-            self._known[sender] = departure
-            self._table.write([(bytes(sender), msgspec.msgpack.encode(departure))], [], saved=lambda: None)
+        departure = Departure(is_empty, peer.incarnation, positions)
+        if self._known.get(sender) == departure:
+            return
+        self._forget(sender)
+        self._known[sender] = departure
+        table = self._private_table if positions else self._table
+        fields = departure if positions else (is_empty, peer.incarnation)
+        table.write([(bytes(sender), msgspec.msgpack.encode(fields))], [], saved=lambda: None)
+
+    def _forget(self, member: NodeId) -> None:
+        if self._known.pop(member, None) is not None:
+            for table in (self._private_table, self._table):
+                table.write([], [(bytes(member), bytes(member) + b"\0")], saved=lambda: None)
 
     def _forget_outdated(self) -> None:
         for member, departure in [*self._known.items()]:
             peer = self._context.peers.get(member)
             has_returned = peer is not None and peer.is_present and peer.incarnation != departure.incarnation
             if has_returned or self._context.members.is_retired(member):
-                del self._known[member]
-                self._table.write([], [(bytes(member), bytes(member) + b"\0")], saved=lambda: None)
+                self._forget(member)
 
 
 def _stays(peer: Peer) -> bool:

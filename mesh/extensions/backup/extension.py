@@ -18,7 +18,8 @@ from mesh.core.scrub import ScrubExtension
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.backup.departures import Departures
 from mesh.extensions.backup.key_copies import KeyCopies, KeyCopy
-from mesh.extensions.backup.rights import BACKUP_REQUEST
+from mesh.extensions.backup.private_data import Position, look_up
+from mesh.extensions.backup.rights import BACKUP_REQUEST, LOOK_UP_REQUEST
 from mesh.messaging.content.received import Request
 
 ABSENT_REQUEST = "mesh/backup/absent"
@@ -34,12 +35,13 @@ class Report(msgspec.Struct, frozen=True):
     """The metadata that a member contributes to a backup.
 
     ``departures``: by id, whether a backup may omit that absent member. ``damaged_records``: their number in its latest
-    copy.
+    copy. ``positions``: by id, the private data that the backup must have in order to omit that member.
     """
 
     departures: dict[str, bool] = {}
     key_copies: list[KeyCopy] = []
     damaged_records: int = 0
+    positions: dict[str, tuple[Position, ...]] = {}
 
 
 class BackupExtension(Extension):
@@ -67,12 +69,15 @@ class BackupExtension(Extension):
         context.serve(BACKUP_REQUEST, self._serve, timeout=SERVE_S)
         context.serve(ABSENT_REQUEST, self._serve_absent)
         context.serve(REPORT_REQUEST, self._serve_report)
+        context.serve(LOOK_UP_REQUEST, self._serve_look_up)
 
     @property
     def is_idle(self) -> bool:
         return self._directory is None
 
     async def hand_over(self, deadline: float) -> None:
+        if self._departures is not None:
+            await self._departures.prepare()
         self._has_handed_over = True
 
     def close(self) -> None:
@@ -84,10 +89,15 @@ class BackupExtension(Extension):
     def report(self) -> Report:
         verdicts = {} if self._departures is None else self._departures.verdicts()
         key_copies = [] if self._key_copies is None else self._key_copies.all()
-        return Report({str(id): verdict for id, verdict in verdicts.items()}, key_copies, self._damaged_records)
+        positions = {} if self._departures is None else self._departures.positions()
+        departures = {str(id): verdict for id, verdict in verdicts.items()}
+        return Report(departures, key_copies, self._damaged_records, positions)
 
     async def _serve_report(self, request: Request[None]) -> Any:
         return msgspec.to_builtins(self.report())
+
+    async def _serve_look_up(self, request: Request[list[int]]) -> list[list[int]]:
+        return [[key, seq] for key, seq in await look_up(self.context, request.body)]
 
     async def _serve_absent(self, request: Request[None]) -> dict[str, str]:
         return {str(id): name for id, name in self.context.members.absent_disks().items()}

@@ -4,4 +4,6 @@ from mesh.trust.policy import request_need
 
 BACKUP_REQUEST = "mesh/backup"
 DEPARTURE_NOTE = "mesh/backup/departure"
+POSITIONS_NOTE = "mesh/backup/positions"
+LOOK_UP_REQUEST = "mesh/backup/look-up"
 BACK_UP = request_need(BACKUP_REQUEST)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import Closed
-from mesh.core.extension import Context, Extension
+from mesh.core.extension import Context, Extension, StoredItem
 from mesh.core.metrics import EMPTY
 from mesh.core.scrub import ScrubExtension
 from mesh.extensions.blobs.names import ASK, DELETED, STORE
@@ -111,6 +112,22 @@ class BlobsExtension(Extension):
 
     async def _release(self) -> bool:
         return self._shard is None or not await self._shard.has_copies()
+
+    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+        shard = self._shard
+        if shard is None:
+            return
+        from mesh.extensions.blobs.log import is_complete, is_tombstone
+
+        await shard.loaded.wait()
+        async for header in shard.store.headers():
+            name = f"blob {header.id}"
+            epoch, _ = header.epoch
+            seq = 2 * epoch + is_complete(header)  # the order of ``supersedes``
+            if is_tombstone(header):
+                yield StoredItem(name, seq, until_ms=0)  # it shows that earlier copies are not needed
+            elif is_complete(header) and header.id not in shard.store.damaged:
+                yield StoredItem(name, seq, header.until_ms)
 
     def close(self) -> None:
         if self._shard is not None:

@@ -114,6 +114,9 @@ class PrivateContext(Context):
     def extension(self, kind: type[E]) -> E:
         return cast(E, self.extensions[kind])
 
+    def _own_extensions(self) -> list[Extension]:
+        return [*self.extensions.values()]
+
     def rng(self, stream: str) -> Random:
         return super().rng(f"{self.namespace}/{stream}")
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.base.errors import Closed
-from mesh.core.extension import Context, Extension
+from mesh.base.errors import Closed, StorageFault
+from mesh.core.extension import Context, Extension, StoredItem
 from mesh.core.metrics import EMPTY
 from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.extensions.records import bystander
@@ -164,6 +164,18 @@ class RecordsExtension(Extension):
 
     async def _release(self) -> bool:
         return self._records is None or await self._records.repair.release()
+
+    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+        if self._records is None:
+            return
+        keeper = self._records.keeper
+        await keeper.loaded.wait()
+        for row in [*keeper.store.open.values()]:
+            yield StoredItem(f"task {row.header.key}", row.header.seq, until_ms=None)
+        with suppress(StorageFault):
+            await keeper.store.buffer.written()  # a record that was just sealed is neither open nor on disk
+        async for row in keeper.store.sealed_rows():
+            yield StoredItem(f"task {row.header.key}", row.header.seq, row.header.until_ms)
 
     def close(self) -> None:
         records, self._records = self._records, None

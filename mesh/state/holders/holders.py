@@ -39,6 +39,7 @@ from mesh.transport.base import MILLISECOND, SECOND, StorageFault
 from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.privacy import Insiders
+from mesh.trust.statements import is_own_space
 
 STAY_NS = 10 * SECOND  # an unused copy is kept this long after a start, an invitation or a command
 LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other
@@ -129,6 +130,12 @@ class Holders:
         if holding is not None:
             holding.close()
             self.directory.set_holder(self._me, stream, None)
+
+    def private_replicas(self) -> list[Replica]:
+        """Return the program's private spaces that this node may still hold."""
+        private = (holding for stream, holding in self.holdings.items() if self.audience.fixed(stream) is not None)
+        replicas = (holding.replica for holding in private if not holding.is_excluded)
+        return [replica for replica in replicas if not is_own_space(replica.title)]
 
     def counted_for(self, stream: str) -> list[NodeId]:
         """Return the other members that count for ``stream``: its holders if it is partial, and otherwise all."""
