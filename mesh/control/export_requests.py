@@ -60,6 +60,8 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
             raise NotSo(f"this node has no space {self.space!r}")
         async with node._borrow(self.space) as space:
             has_only_part = space._has_only_part()
+            if self.progress and (warning := space._why_empty()):
+                yield _report("exporting", 0, 0) | {"warning": warning}
             with space._frozen() as doc:
                 capture = await _off_loop(context, partial(Capture, doc))
                 parts = map(str.encode, encode(capture, self.space))

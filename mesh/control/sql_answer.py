@@ -25,6 +25,7 @@ class SqlAnswer:
     seen: list[str] | None = None  # a request with this waits for the next result
     left_out: dict[str, int] = field(default_factory=dict)  # how many records do not fit the model, by table
     unchecked: list[str] = field(default_factory=list)  # the tables whose model has rules that the member lacks
+    why_empty: str | None = None  # a warning about a private space whose other members are offline
 
     def take(self, item: dict[str, Any] | bytes | None) -> None:
         """Add the next item. The items may begin again, at another member."""
@@ -36,9 +37,12 @@ class SqlAnswer:
             self.seen = item["seen"]
             self.left_out = item["left_out"]
             self.unchecked = item["unchecked"]
+            self.why_empty = item.get("why_empty")
 
     def warnings(self) -> Iterator[tuple[tuple[str, str], str]]:
         """Yield the ways in which the rows may differ from the model's records: each cause, and a text for it."""
+        if self.why_empty is not None:
+            yield ("", "empty"), self.why_empty
         for key in self.unchecked:
             text = (
                 f"SQL sees the stored values of the table {key!r}. The member cannot run your model's validators or "

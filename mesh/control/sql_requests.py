@@ -92,7 +92,10 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
                     space._remember_model(key, cast("OutlinedModel", models[key].model), models[key].index)
                 parts, digest = await _packed(result)
                 if self.seen is None or self.seen.rows != digest:
-                    return Found(result, _head(result, space._table_models() | models, Seen(state, digest)), parts)
+                    head = _head(result, space._table_models() | models, Seen(state, digest))
+                    if warning := space._why_empty():
+                        head["why_empty"] = warning
+                    return Found(result, head, parts)
         raise Closed("the query", "its node has stopped, or has closed the space")
 
     def _with_remedy(self, wrong: InvalidValue, space: Space, models: dict[str, TableModel]) -> InvalidValue:

@@ -436,6 +436,12 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
             text = f"{row['by']} has copied this node's private key in {backups}, last at {last}"
             remedy = "if that was not you, change the secret or revoke this node, and give it a new data directory"
             yield Finding("note", text, remedy)
+        elif row["kind"] == "empty-namespace":
+            text = (
+                f"this node has no data in the spaces of the private namespace {row['namespace']!r}, and the members "
+                f"that may have some are offline: {row['offline']}"
+            )
+            yield Finding("note", text, "start one of them while this node runs")
         elif row["kind"] == "clock-unset":
             yield Finding("note", "this machine's clock has shown a year before 2020", "set it at each boot (NTP)")
         elif row["kind"] == "clock":

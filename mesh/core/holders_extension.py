@@ -24,6 +24,8 @@ class HoldersExtension(Extension):
         super().open(context)
         self._escrow = Escrow(context, self._runtime.spaces)
         self._runtime.spaces.opened.read_disks_with(DiskReads(context, self._runtime).wait)
+        holders = self._runtime.spaces.holders
+        context.reports.explain.append(lambda: holders.offline_sources.explain(holders.private_replicas()))
 
     @property
     def _runtime(self) -> Runtime:

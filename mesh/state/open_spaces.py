@@ -206,9 +206,19 @@ class OpenSpaces:
                 self._awaited.remove(space)
         await self._holders.ready(space._replica, deadline)
         self._mark_ready(space._replica)
+        self._warn_if_empty(space._replica)
         if network.joining.state == "unreached" and not self._has_logged_offline:
             self._has_logged_offline = True
             logger.warning("space %r has only this node's local data, since %s", space.name, UNREACHED)
+
+    def _warn_if_empty(self, replica: Replica) -> None:
+        holding = self._holdings.get(replica.name)
+        if holding is not None and not holding.has_warned_empty and (warning := self.why_empty(replica)):
+            holding.has_warned_empty = True
+            logger.warning("%s", warning)
+
+    def why_empty(self, replica: Replica) -> str | None:
+        return self._holders.offline_sources.warning_for(replica)
 
     def _mark_ready(self, replica: Replica) -> None:
         """Record once that an ordinary space was ready. A partial or private one asks its holders at each start."""

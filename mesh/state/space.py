@@ -54,6 +54,7 @@ class Replication(Protocol):
     async def ready(self, space: Space, timeout_s: float | None, disks: int) -> None: ...
     def awaits_repair(self, replica: Replica) -> bool: ...
     def has_only_part(self, replica: Replica) -> bool: ...
+    def why_empty(self, replica: Replica) -> str | None: ...
     def has_lost_data(self, replica: Replica) -> bool: ...
     def check_fetched(self, replica: Replica) -> None: ...
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None: ...
@@ -460,6 +461,10 @@ class Space(Objects):
         """Whether the first fetch has begun, and is not over."""
         return self._replication.has_only_part(self._replica)
 
+    def _why_empty(self) -> str | None:
+        """Return a warning if this private space may be empty only because other members are offline."""
+        return self._replication.why_empty(self._replica)
+
     async def _ready_once(self) -> None:
         """Like ``ready``, but only until that has returned once. After that it would wait for others' latest writes."""
         if not self._replica.has_been_ready:
@@ -525,6 +530,9 @@ class Space(Objects):
         Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit. While the mesh is unreached and no
         first fetch waits, an ordinary space on a node with a disk is ready with what it has instead, unless the node
         has ``alone=False``.
+
+        A private space does not wait for offline members. If it is empty and all other authorized members are offline,
+        a warning names them.
 
         After damage to this node's disk, it waits for the lost records that a present member has, unless their loss
         was accepted.

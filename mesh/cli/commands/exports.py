@@ -60,6 +60,8 @@ def _without_reports(items: Iterable[bytes | dict[str, Any]], progress: Progress
     for item in items:
         if isinstance(item, bytes):
             yield item
+        elif "warning" in item:
+            complain(item["warning"])
         elif shows_progress:
             progress(item["stage"], item["done"], item["total"])
 

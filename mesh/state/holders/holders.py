@@ -30,6 +30,7 @@ from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory, may_be_partial
 from mesh.state.holders.exchange import Exchange
 from mesh.state.holders.holding import GATHER_NS, Holding
+from mesh.state.holders.offline_sources import OfflineSources
 from mesh.state.intake.block_fetches import Fetches
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.quorum import Quorum
@@ -85,6 +86,7 @@ class Holders:
             self.audience = Audience(members=None, may_keep=lambda member, name: True)
         else:
             self.audience = Audience(members=Insiders(rights.trust).of_space, may_keep=rights.vouches)
+        self.offline_sources = OfflineSources(services, quorum)
         self.holdings: dict[str, Holding] = {}  # by stream
         self._stepped = asyncio.Event()  # wakes the calls of ``until``
         # Invitations that arrived before the directory's entry.

@@ -82,6 +82,7 @@ class Holding:
         self.stays_until = 0  # an unused copy is kept until then, in monotonic ns
         self.is_stopping = False
         self.is_ready = False  # fetched since it was opened
+        self.has_warned_empty = False  # see ``offline_sources.py``
         self.is_placed = False  # the directory has arrived, and no member has changed since ``keepers`` were chosen
         mine = self.entries.get(self._me)
         has_copy = any(log.head.seq for log in replica.logs.values()) or replica.was_stored  # else its disk was lost

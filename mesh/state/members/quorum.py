@@ -328,6 +328,10 @@ class Quorum:
         status = self._members.get(node)
         return status is not None and self._counts(status)
 
+    def is_retired(self, node: NodeId) -> bool:
+        """Whether ``node`` was retired or revoked."""
+        return self._is_retired(node)
+
     def has_disk(self, node: NodeId) -> bool:
         """Whether ``node`` is another member, and has a data directory."""
         status = self._members.get(node)

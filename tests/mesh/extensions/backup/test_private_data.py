@@ -127,3 +127,25 @@ async def test_a_member_whose_positions_do_not_arrive_is_missing(sites: Sites, m
     async with sites.running("laptop") as laptop:
         with pytest.raises(BackupError, match=r"shop .* is offline"):
             await laptop.backup(sites.file, all=True)
+
+
+@pytest.mark.slow
+async def test_a_new_machine_names_the_offline_members_until_it_has_their_data(sites: Sites, caplog) -> None:
+    commands = [("export", "--space", "hr/salaries"), ("sql", "SELECT 1", "--space", "hr/salaries"), ("doctor",)]
+    warning = "are offline: shop"
+    async with sites.running("shop") as shop:
+        await write(shop)
+    async with sites.running("laptop") as laptop:
+        hr = laptop.namespace("hr", private=True)
+        for _ in range(2):
+            await hr.space("salaries").ready()
+        for command in commands:
+            assert warning in await sites.run("laptop", *command)
+        async with sites.running("shop"):
+            await eventually(lambda: "ann" in hr.space("salaries").map("wages"))
+            await hr.space("new").ready()
+        for command in commands:
+            assert warning not in await sites.run("laptop", *command)
+        laptop.retire(shop.id.short)
+        await hr.space("newer").ready()
+    assert caplog.text.count(warning) == 1
