@@ -16,6 +16,7 @@ from mesh.core.stopped_node import connect_read_only, stored_name, verify_space
 from mesh.state.base import records
 from mesh.state.disk import data_format, lost_data
 from mesh.state.disk.broken_files import is_broken, is_whole
+from mesh.state.disk.packed_models import pack_models
 from mesh.state.disk.space_budget import pragma
 from mesh.state.disk.sqlite import FILE as STATE
 from mesh.state.disk.sqlite import SUSPECT, while_stopped
@@ -130,6 +131,7 @@ class DirectoryCopy:
                 raise self._damaged(name)
             if name == STATE:
                 self._check_records(connection)
+                pack_models(self._directory, connection)
             # Unused pages may still hold deleted data. A file that was created before format 4 cannot drop them.
             connection.executescript("PRAGMA incremental_vacuum")
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")

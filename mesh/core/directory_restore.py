@@ -10,6 +10,7 @@ from pathlib import Path
 
 from mesh.base.errors import BackupError
 from mesh.state.disk import data_format
+from mesh.state.disk.packed_models import unpack_models
 from mesh.state.disk.restore_mark import mark_restored
 from mesh.transport.system.files import replace, sync_folder
 from mesh.transport.system.private_files import make_private_folder
@@ -51,13 +52,15 @@ def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
         make_private_folder(draft)
         undo.callback(shutil.rmtree, draft)
         yield draft
-        _mark(draft, as_copy)
-        for path in sorted(draft.iterdir()):
+        _prepare(draft, as_copy)
+        for path in filter(Path.is_file, draft.rglob("*")):
             with path.open("r+b") as file:
                 os.fsync(file.fileno())
+        for path in sorted(draft.iterdir()):
             if path.name != guard.name:
-                replace(path, directory / path.name)
-                undo.callback((directory / path.name).unlink)
+                target = directory / path.name
+                replace(path, target)
+                undo.callback(_remove, target)
         sync_folder(directory)
         if (draft / guard.name).exists():
             replace(draft / guard.name, guard)
@@ -68,14 +71,22 @@ def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
     sync_folder(directory)
 
 
-def _mark(draft: Path, as_copy: bool) -> None:
-    """Mark the data as restored.
+def _remove(path: Path) -> None:
+    if path.is_dir():
+        shutil.rmtree(path)
+    else:
+        path.unlink()
+
+
+def _prepare(draft: Path, as_copy: bool) -> None:
+    """Mark the data as restored, and unpack the schemas of its tables.
 
     The directory keeps its format, so that the version that wrote it can open it. A copy gets the current format,
     because an older version would ignore the mark, and join the original mesh.
     """
     number = data_format.read_format(draft)
     mark_restored(draft, as_copy=as_copy)
+    unpack_models(draft)
     if as_copy:
         return
     if number is None:

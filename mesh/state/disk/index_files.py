@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from crdt.tables.mirror_database import Connection
 
 FOLDER = "indexes"
+MODELS = "models"
 LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 _SUFFIXES = ("", "-wal", "-shm")
 _MIRROR_FILES = "*/*.db*"
@@ -31,7 +32,7 @@ class IndexFiles:
 
     def __init__(self, directory: Path, stream: str) -> None:
         self._folder = directory / FOLDER / hashlib.sha256(stream.encode()).hexdigest()[:16]
-        self._models = self._folder / "models"
+        self._models = self._folder / MODELS
         self.mirror = self._folder / "mirror.db"
 
     def connect(self, cache_bytes: int) -> Connection:

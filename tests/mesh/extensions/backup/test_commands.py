@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -134,3 +135,21 @@ def test_root_restores_for_the_user_of_a_service(tmp_path: Path, mode: int, owne
     done = Nodes(tmp_path).run("restore", str(tmp_path / "file"), "--data", str(service / "nodes/a"))
     assert done.returncode == 0 and {path.stat().st_uid for path in service.rglob("*")} == {owner}
     assert ("chown -R 4321" in done.stderr) == (owner == 0)
+
+
+@dataclass
+class Sale:
+    cents: int
+
+
+def test_sql_reads_a_restored_table_without_its_program(tmp_path: Path) -> None:
+    with node_in(tmp_path / "a") as node:
+        node.table("sales", Sale)["1"] = Sale(700)
+    create_backup(tmp_path / "stopped", tmp_path / "a")
+    restore_backup(tmp_path / "stopped", tmp_path / "b")
+    with node_in(tmp_path / "b") as node:
+        node.backup(tmp_path / "running")
+    restore_backup(tmp_path / "running", tmp_path / "c")
+    with node_in(tmp_path / "c", extensions=[ControlSocket]):
+        rows = Nodes(tmp_path).json("sql", "SELECT cents FROM sales", "--data", str(tmp_path / "c"))
+    assert rows == [{"cents": 700}]
