@@ -48,6 +48,7 @@ class Manifest(NamedTuple):
     #   "settings"  a dataclass with defaults, whose keys in a configuration begin with the extension's name
     #   "remote"    a ``Remote``: the requests of its commands that take another way with ``--join``
     #   "close"     a function that gets the connection of ``gossamer admin close``, and prints what is left to do
+    #   "revoke"    the same for ``gossamer revoke``. It also gets the ``Trust``, and the revoked keys
     entry_points: Mapping[str, str] = {}
 
     # The modules with the errors that a member may send to a client.

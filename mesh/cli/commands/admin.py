@@ -159,7 +159,11 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
                 f"unreachable: {', '.join(absent)}. Changes that only these members know of would be undone: "
                 "invitations, grants, revocations, and the privacy of namespaces"
             )
-            raise ControlError(why, "start them, revoke those that will not return, or add --force")
+            remedy = (
+                "start them. If only members that will not return are left, add --force, "
+                "and then revoke those with the new key"
+            )
+            raise ControlError(why, remedy)
         key, statements = spare_key.replace_admins(trust, _entropy)
         write_key(key_file, key)
         client.ask("trust.publish", statements=statements)
@@ -279,22 +283,24 @@ def revoke(
     confirmed writes, or if the voters would lose their majority. Each member closes its links when the news arrives.
 
     MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
-    it, stop it first.
+    it, stop it first. If MEMBER has taken backups, the command names the members whose keys are in them.
 
     An invitation counts as unused if the node has not heard of its use, so avoid --unused on a partitioned node.
     Do not restart a member with an invitation that has been ended: that can revoke its key.
     """
     from mesh.base.escaping import escape
+    from mesh.base.extensions import entry_points, load
     from mesh.cli.input.key_files import read_key
 
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust, held):
         name_or_id = _replica_id(member, trust, client) or member
         meant = _unused_name(name_or_id, trust) if unused else _resolve(name_or_id, trust)
+        keys = trust.keys(meant) if isinstance(meant, str) else [meant]
         if unused:
             announce([])
         else:
-            _announce_removal(client, trust.keys(meant) if isinstance(meant, str) else [meant], trust, force)
+            _announce_removal(client, keys, trust, force)
         behind_ms = held["now_ms"] - now_ms()
         until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
         revoker = Revoker(client, key, trust, force)
@@ -303,7 +309,10 @@ def revoke(
         else:
             revocation = key.revoke(meant, trust, until_ms, revoker.cut)
         revoker.publish(revocation)
-    Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
+        Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
+        if not unused:
+            for extension, target in entry_points("revoke").items():
+                load(extension, target)(client, trust, keys)
     if unused and (users := [each.short for each in trust.keys(member) if not trust.is_revoked(each)]):
         complain(
             f"these keys have used an invitation for {escape(member)}, and stay members: {', '.join(users)}",

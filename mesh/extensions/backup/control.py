@@ -44,14 +44,16 @@ class ListKeyCopies(ControlRequest, frozen=True, tag="backup.key-copies"):
 
         extension = BackupExtension.of(node)
         context = extension.context
-        members = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present]
+        present = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present]
+        members = [peer for peer in present if not context.rights.is_revoked(peer.id)]
         reports = await asyncio.gather(*(report_of(context, member.id) for member in members))
         copied = []
-        unknown = [*extension.context.members.absent_disks().values()]
+        unknown = [name for id, name in context.members.absent_disks().items() if not context.rights.is_revoked(id)]
         for member, report in zip(members, reports, strict=True):
             if report is None:
                 unknown.append(member.name)
             elif report.key_copies:
                 takers = [copy.by for copy in report.key_copies]
-                copied.append({"name": member.name, "id": str(member.id), "by": takers})
+                ids = [copy.last_id for copy in report.key_copies]
+                copied.append({"name": member.name, "id": str(member.id), "by": takers, "by_ids": ids})
         return {"copied": copied, "unknown": sorted(unknown)}

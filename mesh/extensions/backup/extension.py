@@ -139,7 +139,7 @@ class BackupExtension(Extension):
             self._require_consent()
             receiver = request.caller.name if request.caller else self.context.members.name_of(request.sender)
             if self._key_copies is not None:
-                self._key_copies.record(self.context.members.name_of(request.sender))
+                self._key_copies.record(request.sender)
             async with aclosing(self.own_data(receiver)) as items:
                 async for item in items:
                     yield item

@@ -8,21 +8,23 @@ import msgspec
 
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
+from mesh.extensions.backup.rights import OTHERS
+from mesh.transport.identity import NodeId
 
 TABLE = "key_copies"
 KEY = b"all"
 TAKERS_MAX = 16  # further ones are counted together, so that none can push an earlier one out of the list
-OTHERS = "other members"
 
 log = escaping_logger("gossamer.backup")
 
 
 class KeyCopy(msgspec.Struct, frozen=True):
-    """All backups that were taken ``by`` one name: their ``count``, and the time of the latest."""
+    """All backups that were taken ``by`` one name: their ``count``, and the time and taker of the latest."""
 
     by: str
     count: int
     last_ms: int
+    last_id: str = ""  # finds a member that was renamed since; release 0.6 does not record it
 
 
 class KeyCopies:
@@ -39,15 +41,17 @@ class KeyCopies:
     def all(self) -> list[KeyCopy]:
         return [*self._by_name.values()]
 
-    def record(self, taker: str) -> None:
+    def record(self, member: NodeId) -> None:
         """Record a backup. Call this before the data is copied, so that a restored node has the record too."""
+        taker = self._context.members.name_of(member)
         log.warning(
             "%s takes a backup of this node, with its private key. To refuse that, turn off serve_backups", taker
         )
         if taker not in self._by_name and len(self._by_name) >= TAKERS_MAX:
             taker = OTHERS
         earlier = self._by_name.get(taker)
-        self._by_name[taker] = KeyCopy(taker, earlier.count + 1 if earlier else 1, self._context.now_ms())
+        count = earlier.count + 1 if earlier else 1
+        self._by_name[taker] = KeyCopy(taker, count, self._context.now_ms(), str(member))
         self._table.write([(KEY, msgspec.msgpack.encode(self.all()))], [], saved=lambda: None)
 
     def _explain(self) -> list[dict[str, Any]]:
