@@ -76,7 +76,7 @@ def compact(is_all: bool, data: Path | None, mesh: str | None, as_json: bool) ->
     """Erase deleted records from the files of a running node.
 
     It compacts the logs, builds the indexes again, and rewrites the database, which needs twice its size in free
-    space. No document changes. Ids, keys of nested containers, concurrent edits, the trash, blobs and earlier backups
+    space. No document changes. Ids, keys of nested containers, concurrent edits, blobs and earlier backups
     can remain.
 
     Exit 0 if all is erased, 1 if not, as when --all finds a member that is offline or runs an earlier release. The
