@@ -15,6 +15,8 @@ class MeshError(Exception):
 
     # True for a "not found" error that missing rights can also cause. A client then checks whether it lacks them.
     _may_be_hidden = False
+    # The pause that a rate limit demands, if one has caused this error.
+    _rate_limit_s: float | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Let ``copy`` and ``pickle`` rebuild the error without calling ``__init__``.

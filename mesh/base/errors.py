@@ -505,6 +505,8 @@ class HandlerFailed(MeshError):
     """The handler of ``request`` at ``node`` raised an exception, whose text is ``error``. What it did before is not
     undone."""
 
+    _hint = ""  # see ``retry_hints``
+
     def __init__(self, node: NodeId, request: str, error: str) -> None:
         super().__init__(f"the handler of {request!r} at {node.short} failed: {error}")
         self.node = node

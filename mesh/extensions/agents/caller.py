@@ -24,6 +24,7 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
+from mesh.base.retry_hints import rate_limit_s
 from mesh.base.type_variables import Result
 from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from mesh.extensions.agents.breakers import Breakers
@@ -104,6 +105,7 @@ class _Attempts:
     asked: set[Key] = field(default_factory=set)
     full: set[Key] = field(default_factory=set)  # providers that refused the call
     refusals: list[str] = field(default_factory=list)
+    rate_limits_s: tuple[float, ...] = ()  # the pauses of those providers that have refused because of a rate limit
     failed: MeshError | None = None
     repeated: int = 0
     is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
@@ -113,9 +115,16 @@ class _Attempts:
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
     rounds: int = 0  # rounds in which all providers were full
 
-    def refused(self, key: Key, reason: str) -> None:
+    def refused(self, key: Key, reason: str, pause_s: float | None = None) -> None:
         self.full.add(key)
         self.refusals.append(reason)
+        if pause_s is not None:
+            self.rate_limits_s += (pause_s,)
+
+    def allow_withdrawal(self) -> None:
+        """Let the step end this call by raising an error, unless the function may have run."""
+        if self.step_try is not None and self.step_try.on_all_refused is not None and not self.repeated:
+            self.step_try.on_all_refused()
 
     def begin_round(self) -> None:
         """Allow the providers to be asked again, except where the function may have run."""
@@ -126,6 +135,7 @@ class _Attempts:
             self.failed = None
         self.full.clear()
         self.refusals.clear()
+        self.rate_limits_s = ()
 
 
 class Caller:
@@ -181,6 +191,7 @@ class Caller:
             await self._wait_for_directory(selector, timeout)
         while True:
             offer = self._choose(selector, tries) or await self._wait_for_slot(selector, tries)
+            tries.allow_withdrawal()
             node, entry, capability = offer
             left = None if deadline is None else max(0.001, deadline - self._clock())
             started_ns, transfer = self._record_start(offer), self._transfers.open()
@@ -205,7 +216,7 @@ class Caller:
                 self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
                     self.job_progress.on_refused(key_of(offer), answer.job_calls, asyncio.get_running_loop().time())
-                    tries.refused(key_of(offer), str(answer.value))
+                    tries.refused(key_of(offer), str(answer.value), answer.rate_limit_s)
                     continue
                 return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
             finally:
@@ -230,6 +241,7 @@ class Caller:
             if tries.step_try is not None:
                 tries.step_try.on_provider_wait(min(pause_s, left_s))
             await asyncio.sleep(min(pause_s, left_s))
+            tries.allow_withdrawal()
             # The answer that has freed a slot may have shown that the rest of the time is too short.
             if self._wait_left_s(tries) < -LAST_ROUND_S:
                 break
@@ -361,7 +373,10 @@ class Caller:
             return self._context.joining.explained(NoProvider(selector.capability, selector.namespace, selector.agent))
         reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
         self._metrics.providers_busy += 1
-        return ProvidersBusy(selector.capability, reasons)
+        busy = ProvidersBusy(selector.capability, reasons)
+        if len(tries.rate_limits_s) == len(reasons):
+            busy._rate_limit_s = min(tries.rate_limits_s)
+        return busy
 
     def _is_stopping(self, node: NodeId) -> bool:
         return (peer := self._context.peers.get(node)) is not None and peer.status == "stopping"
@@ -436,6 +451,7 @@ class Caller:
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
             is_in_step=CURRENT_TRY.get() is not None or SERVES_STEP.get(),
             is_in_job=is_in_job,
+            knows_rate_limits=True,
         )
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
@@ -455,7 +471,7 @@ class Caller:
     def _value(self, offer: Offer, selector: Selector, answer: Answer) -> Any:
         """Return the function's result. Raises ``BodyInvalid`` and ``RetryAfter``."""
         if answer.code == RETRY_AFTER:
-            raise RetryAfter(answer.value)
+            raise RetryAfter(answer.value, shared=answer.rate_limit_s is not None)
         if answer.code == INVALID:
             raise BodyInvalid(offer[0], offer[2].name, str(answer.value))
         if (conversation := selector.conversation) is not None:
@@ -492,7 +508,7 @@ class Caller:
     def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
         """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
-        has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed)
+        has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) and rate_limit_s(outcome) is None
         has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID, RETRY_AFTER)
         took_ns = now - started_ns if has_failed or has_succeeded else None
         self.balancer.ended(key_of(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
@@ -550,9 +566,9 @@ class Answers(Generic[Result]):
             if (conversation := self._selector.conversation) is None and not self._answer.value:
                 return item, None
             match item:
-                case [code, seconds, False] if code == RETRY_AFTER:
+                case [code, seconds, bool(is_shared)] if code == RETRY_AFTER:
                     await self._items.aclose()
-                    raise RetryAfter(seconds)
+                    raise RetryAfter(seconds, shared=is_shared)
                 case [code, item, bool(is_parts)] if self._transfer is not None:
                     return _received(self._transfer, self._offer) if code == SENT else item, is_parts
                 case [item]:
@@ -590,7 +606,7 @@ class Answers(Generic[Result]):
             return
         if answer.code == FULL:
             self._release(answer)
-            tries.refused(key_of(self._offer), str(answer.value))
+            tries.refused(key_of(self._offer), str(answer.value), answer.rate_limit_s)
             return
         caller._value(self._offer, self._selector, answer)
         self._answer = answer

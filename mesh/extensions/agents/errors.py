@@ -23,12 +23,21 @@ class RetryAfter(TryAgain):
     The try counts like any other that fails, and a ``once`` is not repeated. Outside of steps, it sets the pause before
     the task's next attempt. If a capability raises it, so does the ``call`` in a step, or in a capability that a step
     has called. Other callers get ``HandlerFailed``.
+
+    ``shared=True`` reports a rate limit, which concerns all work of the function. During the pause, the function
+    accepts no new call, task or durable message on this node, nor does the task function whose step has called it.
+    ``call_each`` repeats the item. A durable message uses up one try.
     """
 
-    def __init__(self, seconds: float | timedelta | str) -> None:
+    shared: bool = False  # an error that an earlier release has recorded lacks the field
+
+    def __init__(self, seconds: float | timedelta | str, *, shared: bool = False) -> None:
         if isinstance(seconds, str):
             seconds = _seconds_of_header(seconds)
         self.seconds = durations.seconds("the pause of RetryAfter", seconds)
+        if shared:
+            self.shared = True
+            self._rate_limit_s = self.seconds
         super().__init__(f"try again in {self.seconds:g} s")
 
 

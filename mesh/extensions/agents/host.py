@@ -163,6 +163,8 @@ class Host:
         for each in self._tasks:
             each.cancel()
         self._tasks = []
+        for runner in self.runners.values():
+            runner.rate_limits.close()
         self.directory.close()
         with suppress(MeshError):  # the disk fails; the others ignore the agents of a member that has left
             self.directory.publish([])

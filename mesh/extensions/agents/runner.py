@@ -12,8 +12,10 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from crdt.typed.plain import plain
+from mesh.base.error_texts import leaves
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
+from mesh.base.retry_hints import rate_limit_s
 from mesh.core import function_threads as threads
 from mesh.core.dropped_calls import NodeCalls
 from mesh.core.extension import Context
@@ -27,6 +29,7 @@ from mesh.extensions.agents.metrics import CallMetrics
 from mesh.extensions.agents.open_calls import OpenCalls
 from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
+from mesh.extensions.agents.rate_limits import RateLimits
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import marked
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
@@ -75,6 +78,7 @@ class Runner:
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
         self._job_calls = 0  # calls that have ended: see ``job_progress``
+        self.rate_limits = RateLimits(self.offer_slots)
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
         self._task_slots: Sequence[TaskSlots] = ()
         self._idle = asyncio.Event()
@@ -117,7 +121,8 @@ class Runner:
         for each in self.agent.functions.values():
             if each.offer is not None:
                 name = handler_name(self.agent.namespace, self.agent.name, each.name)
-                yield name, (self._running[each.name], self.free_slots(each.name, each.limit, LIMIT_USUAL))
+                free = 0 if self.rate_limits.left_s(each.name) else self.free_slots(each.name, each.limit, LIMIT_USUAL)
+                yield name, (self._running[each.name], free)
 
     def occupy(self, name: str) -> None:
         self.running += 1
@@ -160,11 +165,28 @@ class Runner:
             return f"the agent {self.agent.name!r} is disconnected: {self.agent.problem}"
         if not (self._is_warm and self._is_healthy):
             return f"the agent {self.agent.name!r} is not ready"
+        if left_s := self.rate_limits.left_s(function.name):
+            return f"{function.name!r} has met a rate limit, which lasts another {left_s:.1f} s"
         if self.agent.max_concurrency is not None and self.running >= self.agent.max_concurrency:
             return f"the agent {self.agent.name!r} is at its limit of open calls"
         if function.limit is not None and self._running[function.name] >= function.limit:
             return f"{function.name!r} is at its limit of open calls"
         return None
+
+    def _refused(self, function: Function, reason: str) -> list[Any]:
+        """Return the response to a call that is refused."""
+        left_s = self.rate_limits.left_s(function.name) or None
+        return as_body(Answer(FULL, reason, self.running, job_calls=self._job_calls, rate_limit_s=left_s))
+
+    def _pause_after(self, function: Function, ask: Ask | None, error: BaseException) -> float | None:
+        """Pause ``function`` if ``error`` reports a rate limit, and return for how long."""
+        pause_s = rate_limit_s(error)
+        if pause_s is None or ask is None:
+            return None
+        # The limit of a capability that it has called matters only if its own caller will repeat the call.
+        if ask.is_in_step or ask.is_in_job or any(isinstance(part, RetryAfter) for part in leaves(error)):
+            self.rate_limits.pause(function.name, pause_s)
+        return pause_s
 
     def _invalid(self, wrong: ArgumentsRefused) -> list[Any]:
         """Return the response to invalid arguments, and mark the handler's span as failed."""
@@ -177,13 +199,14 @@ class Runner:
     ) -> list[Any] | Encoded | Declined:
         if (refusal := await self._refusal(function, request)) is not None:
             metrics.refusals += 1
-            return Declined(as_body(Answer(FULL, refusal, self.running, job_calls=self._job_calls)))
+            return Declined(self._refused(function, refusal))
         self._begin(function, request.sender)
         began, has_failed = self._clock(), True
         thread_ends: list[asyncio.Future[None]] = []
         ask: Ask | None = None
         error: BaseException | None = None
         value = None
+        pause_s = None
         try:
             try:
                 ask, call, given = await self._read(function, request)
@@ -206,12 +229,13 @@ class Runner:
             return Declined(as_body(Answer(FULL, str(refused), self.running)))
         except BaseException as raised:
             error = raised
+            pause_s = self._pause_after(function, ask, raised)
             if isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step:
-                return Declined(as_body(Answer(RETRY_AFTER, raised.seconds, self.running)))
+                return Declined(as_body(Answer(RETRY_AFTER, raised.seconds, self.running, rate_limit_s=pause_s)))
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)
-            if ask is not None and ask.is_in_job and not isinstance(error, NotRun):
+            if ask is not None and ask.is_in_job and not isinstance(error, NotRun) and pause_s is None:
                 self._job_calls += 1
             if self._on_answered:
                 self._report(function, request, began, ask, value, error)
@@ -226,7 +250,7 @@ class Runner:
     ) -> AsyncGenerator[Any, None]:
         if (refusal := await self._refusal(function, request)) is not None:
             metrics.refusals += 1
-            yield as_body(Answer(FULL, refusal, self.running))
+            yield self._refused(function, refusal)
             return
         self._begin(function, request.sender)
         began, has_failed = self._clock(), True
@@ -264,9 +288,10 @@ class Runner:
             raise threads.as_runtime_error(raised) from raised
         except Exception as raised:
             has_failed, error = True, raised
+            pause_s = self._pause_after(function, ask, raised)
             if not (isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step and ask.transfer):
                 raise
-            yield [RETRY_AFTER, raised.seconds, False]
+            yield [RETRY_AFTER, raised.seconds, pause_s is not None and ask.knows_rate_limits]
         finally:
             metrics.record(self._clock() - began, has_failed)
             if self._on_answered:

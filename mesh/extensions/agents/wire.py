@@ -40,6 +40,9 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
     is_in_step: bool = False
     is_in_job: bool = False  # ``call_each`` makes it
+    knows_rate_limits: bool = (
+        False  # the step reads the flag of a stream's RETRY_AFTER, which 0.6 would take for a value
+    )
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
@@ -57,10 +60,15 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
     saved: list[Any] | None = None
     is_parts: bool | None = None
     job_calls: int = 0  # with FULL: how many calls of jobs the agent has finished
+    # With FULL or RETRY_AFTER, if a rate limit is the cause: the rest of its pause.
+    rate_limit_s: Annotated[float, Meta(ge=0)] | None = None
+
+
+_PLAIN_ASK_FIELDS = Ask.__struct_fields__.index("acting_for")  # only clients, steps and jobs need the later ones
 
 
 def as_body(message: Ask | Answer) -> list[Any]:
     fields = list(msgspec.structs.astuple(message))
     if isinstance(message, Answer):
-        return fields if message.job_calls else fields[:-1]
-    return fields if message.acting_for or message.is_in_step or message.is_in_job else fields[:-3]
+        return fields if message.job_calls or message.rate_limit_s is not None else fields[:-2]
+    return fields if message.acting_for or message.is_in_step or message.is_in_job else fields[:_PLAIN_ASK_FIELDS]

@@ -25,6 +25,7 @@ from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
+from mesh.base.retry_hints import LATE
 from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.backlog import Backlog, Waiting
 from mesh.messaging.calls.capacity import Capacity
@@ -41,9 +42,7 @@ from mesh.messaging.content.failures import (
     DENIED,
     DISK,
     DROPPED,
-    FAILED,
     INVALID,
-    LATE,
     LOST,
     MANY,
     NO_HANDLER,
@@ -51,6 +50,7 @@ from mesh.messaging.content.failures import (
     denial_body,
     fault_of,
     shortened,
+    with_hint,
 )
 from mesh.messaging.content.handler import Handler, OutOfTime
 from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
@@ -527,13 +527,14 @@ class Handlers:
                 return Reply(number, DECLINED if context.key else "", encode_body(answer.answer))
             return Reply(number, "", encode_body(answer))
         except OutOfTime as late:
-            return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))
+            return None if limit >= budget and not context.key else Reply(number, LATE, encode_value(str(late)))
         except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
             cancel_if_stopping(error, self._out)
             is_own = message.name in self._registry.hooks.own
             if isinstance(error, AccessDenied) and is_own:  # a program's handler may have done part of its work
                 return Reply(number, DENIED, denial_body(error))
             fault = fault_of(error, f"the request {message.name!r} of {peer.short}", context, span)
+            fault = with_hint(fault, error)
             return Reply(number, fault.error, encode_value(fault.words))
 
     # -- lost peers and shutdown -------------------------------------------------------------------------------------

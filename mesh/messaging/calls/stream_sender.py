@@ -37,6 +37,7 @@ from mesh.messaging.content.failures import (
     denial_body,
     fault_of,
     shortened,
+    with_hint,
 )
 from mesh.messaging.content.handler import Handler
 from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
@@ -285,7 +286,10 @@ class StreamSenders:
             fault = HandlerFault(FAILED, shortened(summary(error)))
         except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
             what = f"the stream {message.name!r} of {peer.short}"
-            fault = handler.fault(error) if isinstance(handler, UploadStream) else fault_of(error, what, context, span)
+            if isinstance(handler, UploadStream):
+                fault = handler.fault(error)
+            else:
+                fault = with_hint(fault_of(error, what, context, span), error)
         finally:
             if not feed.is_relayed:
                 self._forget(key)

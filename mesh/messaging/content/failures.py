@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from mesh.base import durations
 from mesh.base.callbacks import write
-from mesh.base.error_texts import summary
+from mesh.base.error_texts import leaves, summary
 from mesh.base.errors import (
     AccessDenied,
     AnswerLost,
@@ -21,6 +23,7 @@ from mesh.base.errors import (
     StorageFailed,
 )
 from mesh.base.loggers import FIELDS
+from mesh.base.retry_hints import FATAL, LATE, NO_MODULE, is_fatal, rate_limit_s
 from mesh.messaging.content.body import BodyRefused
 from mesh.messaging.content.handler import OutOfTime
 from mesh.messaging.content.metadata import Context
@@ -32,13 +35,13 @@ from mesh.transport.identity import NodeId
 
 log = logging.getLogger("gossamer")
 
-# The error codes on the wire.
+# The error codes on the wire, beside those of ``retry_hints``. A node reads an unknown one as FAILED.
 NO_HANDLER = "no-handler"
 FAILED = "failed"  # the handler raised an exception
 BUSY = "busy"
 INVALID = "invalid"  # a value or the metadata cannot be encoded or decoded
 BODY = "body"  # the body does not fit the handler's annotation
-LATE = "late"  # the handler timed out
+LIMITED = "limited:"  # the handler has met a rate limit; the seconds of the pause follow
 DISK = "disk"  # the receiver cannot write to its disk
 LOST = "lost"  # no reply will follow
 DENIED = "denied"
@@ -77,8 +80,24 @@ def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = 
         case SpaceReadOnly() | BacklogFull() | StorageFailed():  # this node's disk, not the message
             note(logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
             return HandlerFault(DISK, str(wrong))
-    note(logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
+    if isinstance(wrong, MeshError) and rate_limit_s(wrong) is not None:
+        note(logging.WARNING, "the handler met a rate limit on %s%s: %s", what, where, wrong)
+    else:
+        note(logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
     return HandlerFault(FAILED, shortened(summary(wrong)))
+
+
+def with_hint(fault: HandlerFault, wrong: Exception) -> HandlerFault:
+    """Return ``fault`` with a code from which a caller can decide whether, when and where to try again."""
+    if fault.error != FAILED:
+        return fault
+    if is_fatal(wrong):
+        return HandlerFault(FATAL, fault.words)
+    if (pause_s := rate_limit_s(wrong)) is not None:
+        return HandlerFault(f"{LIMITED}{pause_s}", fault.words)
+    if all(isinstance(part, ImportError) for part in leaves(wrong)):
+        return HandlerFault(NO_MODULE, fault.words)
+    return fault
 
 
 def shortened(words: str) -> str:
@@ -114,7 +133,15 @@ def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
         words = _escaped(str(value))
     except ValueRefused as malformed:
         words = f"its error message cannot be decoded: {malformed}"
-    return BodyInvalid(peer, name, words) if error == BODY else HandlerFailed(peer, name, words)
+    if error == BODY:
+        return BodyInvalid(peer, name, words)
+    failed = HandlerFailed(peer, name, words)
+    if error in (FATAL, NO_MODULE, LATE):
+        failed._hint = error
+    elif error.startswith(LIMITED):
+        with suppress(ValueError, TypeError):  # without a valid pause, it is an ordinary failure
+            failed._rate_limit_s = durations.seconds("the pause", float(error.removeprefix(LIMITED)))
+    return failed
 
 
 def _escaped(words: str) -> str:

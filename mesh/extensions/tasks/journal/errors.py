@@ -18,6 +18,8 @@ NOW_PRIVATE = "its namespace has become private: submit it again"
 class Fatal(Exception):
     """Raise this in a task or one of its steps if a retry is pointless. The task then fails."""
 
+    _is_gossamer_fatal = True  # see ``retry_hints``
+
 
 class Uncertain(MayHaveHappened, Fatal):
     """The ``once`` step named ``step`` started, but has no recorded outcome. It may or may not have had its effect.
