@@ -379,7 +379,7 @@ class BlockingNode:
     def on_message(self, handler: MessageHandlerT) -> MessageHandlerT: ...
     @overload
     def on_message(
-        self, *, timeout: float | timedelta | None = None
+        self, *, timeout: float | timedelta | None = None, max_concurrency: int | None = None
     ) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
     def on(
         self, name: str, *, timeout: float | timedelta | None = None

@@ -71,15 +71,18 @@ class Messenger:
 
     @overload
     def on_message(
-        self, *, timeout: float | timedelta | None = None
+        self, *, timeout: float | timedelta | None = None, max_concurrency: int | None = None
     ) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
 
-    def on_message(self, handler: Any = None, *, timeout: float | timedelta | None = None) -> Any:
+    def on_message(
+        self, handler: Any = None, *, timeout: float | timedelta | None = None, max_concurrency: int | None = None
+    ) -> Any:
         """Decorator: ``handler(message)`` receives what other nodes ``send`` to this node, or broadcast.
 
         Annotate ``message: Message[Order]`` to check bodies against ``Order``: a dataclass, a ``TypedDict``, ``int`` …
         A handler that takes longer than ``timeout`` seconds (default 300) is cancelled; a durable message is then tried
-        again.
+        again. With ``max_concurrency``, the handler processes at most that many messages at once. The others wait, and
+        their ``timeout`` begins when they start.
 
         If there are several handlers, each receives every message that fits its annotation, one after the other. The
         message counts as handled when all have succeeded. ``off`` removes a handler. Running the same definition again
@@ -90,7 +93,7 @@ class Messenger:
         """
 
         def register(handler: MessageHandlerT) -> MessageHandlerT:
-            self._registry.listen(Handler(handler, to_seconds(timeout)))
+            self._registry.listen(Handler(handler, to_seconds(timeout), max_concurrency))
             return handler
 
         return register if handler is None else register(handler)

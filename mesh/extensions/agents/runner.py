@@ -29,11 +29,11 @@ from mesh.extensions.agents.metrics import CallMetrics
 from mesh.extensions.agents.open_calls import OpenCalls
 from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
-from mesh.extensions.agents.rate_limits import RateLimits
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import marked
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
 from mesh.extensions.agents.wire import FULL, INVALID, OK, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
+from mesh.messaging.calls.rate_limits import RateLimits
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.backoff import Backoff

@@ -18,20 +18,23 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context as Variables
 from functools import partial
 from math import inf
-from typing import TypeAlias
+from typing import Any, TypeAlias
+from weakref import WeakKeyDictionary
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
-from mesh.base.retry_hints import LATE
+from mesh.base.retry_hints import LATE, rate_limit_s
 from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.backlog import Backlog, Waiting
 from mesh.messaging.calls.capacity import Capacity
+from mesh.messaging.calls.handler_slots import HandlerSlots
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.intake import Intake
 from mesh.messaging.calls.overflow import Overflow
+from mesh.messaging.calls.rate_limits import RateLimits
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
 from mesh.messaging.calls.turns import Rank, Turns
@@ -42,6 +45,7 @@ from mesh.messaging.content.failures import (
     DENIED,
     DISK,
     DROPPED,
+    EXPIRED,
     INVALID,
     LOST,
     MANY,
@@ -66,6 +70,9 @@ from mesh.transport.identity import NodeId
 
 HANDLERS_MAX = 1024  # running at once for messages, and as many each for the program's and the mesh's requests
 OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers
+# So many messages may wait for a handler's ``max_concurrency`` without delaying those for other handlers. Each has a
+# task of a few KiB, so further ones stay in the backlog.
+WAITING_MAX = 4096
 # The names of the requests of extensions whose handlers wait for an event, and so may stay idle for a long time.
 LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
 POLLS_MAX = 32_768  # long polls have this limit instead, since each idle watch waits in one
@@ -81,6 +88,11 @@ NONE = b"\xc0"  # None as MessagePack
 # Stands in ``Reply.error`` if a request has an idempotency key and its handler has returned ``Declined``. That reply is
 # not stored, so a repeat runs the handler again. The marker is removed before the reply is sent.
 DECLINED = "declined"
+RATE_LIMITED = HandlerFault(BUSY, "its handler has met a rate limit")
+TIMEOUT_ADVICE = (
+    ". If it needs more time, use on_message(timeout=…). If messages wait for each other inside it, use "
+    "on_message(max_concurrency=…), so that they wait before their time begins"
+)
 
 # A task, the capacity and the bytes that it takes, and its rank.
 _Run: TypeAlias = tuple[HandlerTask, Capacity, int, Rank]
@@ -105,13 +117,16 @@ class Handlers:
         self.handler_s = handler_s  # the default time limit
         self._answers = answers
         self.once = answers.once
-        self._for_messages = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held_for_messages)
-        self._for_requests = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held)
+        self._for_messages = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held_for_messages, WAITING_MAX)
+        # This exempts all messages that can have a task, so those that wait never make a request busy.
+        self._for_requests = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held, WAITING_MAX + HANDLERS_MAX)
         self.for_program = (self._for_messages, self._for_requests)
         self._turns = Turns(env, held_for_messages)
         self._for_mesh = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held_for_mesh)
         self._for_polls = Capacity(POLLS_MAX, POLLS_MAX, held_for_mesh)
         self._backlog = Backlog(self._for_messages)
+        self._handler_slots: WeakKeyDictionary[Handler, HandlerSlots] = WeakKeyDictionary()
+        self._rate_limits = RateLimits()
         self._overflow = overflow
         self._intake = intake
         self.interrupted = 0  # the program's handlers that the stop has ended
@@ -178,7 +193,7 @@ class Handlers:
         """
         self._for_requests.take(sender, 0)
         try:
-            await self._handle(sender, body, about)
+            await self._handle(sender, body, about, self.for_program)
         finally:
             self._for_requests.release(sender, 0)
 
@@ -191,7 +206,8 @@ class Handlers:
             elif message.has_expired(sender, self._env.mono()):
                 self._drop(DropReason.EXPIRED)
             else:
-                work = partial(self._handle, sender, message.body, message.about)
+                counted = (self._for_messages,)
+                work = partial(self._handle, sender, message.body, message.about, counted, message.arrived_ns)
                 self._start(self._for_messages, sender, None, work, message.size, rank, message.variables)
 
     def _on_request(self, peer: NodeId, message: RequestMessage) -> None:
@@ -357,14 +373,26 @@ class Handlers:
         finally:
             capacity.held.take(peer, -size)
 
-    async def _handle(self, peer: NodeId, body: bytes, about: bytes) -> None:
+    async def _handle(
+        self, peer: NodeId, body: bytes, about: bytes, counted: tuple[Capacity, ...], arrived_ns: int | None = None
+    ) -> None:
         """Handle a message that needs no reply, and count a failure as a drop."""
-        fault = await self.take(peer, body, about)
+        fault = await self.take(peer, body, about, "", counted, arrived_ns)
         if fault is not None and fault.error != BUSY:  # BUSY marks a duplicate that is still being handled
             self._drop(DROPPED[fault.error])
 
-    async def take(self, peer: NodeId, body: bytes, about: bytes, durable_id: str = "") -> HandlerFault | None:
+    async def take(
+        self,
+        peer: NodeId,
+        body: bytes,
+        about: bytes,
+        durable_id: str = "",
+        counted: tuple[Capacity, ...] = (),
+        arrived_ns: int | None = None,
+    ) -> HandlerFault | None:
         """Run the message handlers for one message. ``durable_id`` is its id if it is durable.
+
+        ``counted`` has the capacities in which its task counts. A message from the backlog has ``arrived_ns``.
 
         Returns None if they succeed, or have succeeded under the same idempotency key. Otherwise returns the fault.
         """
@@ -379,7 +407,7 @@ class Handlers:
         if (durable_id or context.key) and (broken := self._answers.fault) is not None:
             return HandlerFault(DISK, f"it did not run, because the message could not be recorded: {broken}")
         if not context.key:
-            return await self._run_message_handlers(peer, body, context, durable_id)
+            return await self._run_message_handlers(peer, body, context, durable_id, counted, arrived_ns)
         slot: Slot = (peer, "", context.key)
         if self.once.is_under_way(slot):
             return HandlerFault(BUSY, "a message with the same key is being handled")
@@ -387,14 +415,22 @@ class Handlers:
             return None
         self.once.begin(slot)
         try:
-            if (fault := await self._run_message_handlers(peer, body, context, durable_id)) is None:
+            fault = await self._run_message_handlers(peer, body, context, durable_id, counted, arrived_ns)
+            if fault is None:
                 self._answers.keep(slot, NONE, _ignore_commit)
             return fault
         finally:
             self.once.end(slot)
 
     async def _run_message_handlers(
-        self, peer: NodeId, body: bytes, context: Context, durable_id: str = "", until: float = inf
+        self,
+        peer: NodeId,
+        body: bytes,
+        context: Context,
+        durable_id: str = "",
+        counted: tuple[Capacity, ...] = (),
+        arrived_ns: int | None = None,
+        until: float = inf,
     ) -> HandlerFault | None:
         """Pass a message to each handler whose annotation fits its body, one after the other, until the loop time
         ``until``. Return the first failure, or the type error if no annotation fits.
@@ -410,14 +446,29 @@ class Handlers:
             succeeded = []
         fault: HandlerFault | None = None
         misfit: BodyRefused | None = None
+        refusal: HandlerFault | None = None  # why a handler that fits was not started
+        is_removed = False  # a handler was removed while the message waited for it
         for handler in self._registry.on_message:
             if (
                 handler in succeeded or handler not in self._registry.on_message
             ):  # an earlier handler may have removed it
                 continue
             span = None
+            slots = None  # set while this message holds one of them
             try:
                 message = Message(handler.wanted.read(body), peer, durable_id, context, self._registry.caller(peer))
+                if handler.max_concurrency is not None:
+                    arrived_ns = arrived_ns or self._env.mono()
+                    slots = await self._acquire(handler, handler.max_concurrency, message, counted)
+                    if not self._registry.is_listening(handler):
+                        is_removed = True
+                        continue
+                    if stale := self._why_stale(message, counted, arrived_ns, until):
+                        refusal = stale
+                        break
+                if durable_id and self._rate_limits.left_s(handler):
+                    refusal = RATE_LIMITED
+                    continue
                 limit = handler.timeout or self.handler_s
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
@@ -427,10 +478,21 @@ class Handlers:
                 misfit = misfit or error
             except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
                 cancel_if_stopping(error, self._out)
-                failed = fault_of(error, f"a message of {peer.short}", context, span)
+                if (pause_s := rate_limit_s(error)) is not None:
+                    self._rate_limits.pause(handler, pause_s)
+                failed = fault_of(error, f"a message of {peer.short}", context, span, TIMEOUT_ADVICE)
                 fault = fault or failed
+            except GeneratorExit:
+                slots = None  # the loop has ended without a stop, so no further message can start
+                raise
             else:
                 succeeded.append(handler)
+            finally:
+                if slots is not None:
+                    slots.release()
+        fault = fault or refusal
+        if is_removed and fault is None and not succeeded:
+            return HandlerFault(NO_HANDLER, "")
         if fault is None and misfit is not None and not succeeded:
             return fault_of(misfit, f"a message of {peer.short}", context)
         if fault is not None and durable_id and succeeded:
@@ -439,6 +501,45 @@ class Handlers:
             self._partly[peer] = durable_id, succeeded
             self._answers.commit_writes(lost=partial(self._forget_partly, peer))
         return fault
+
+    async def _acquire(
+        self, handler: Handler, limit: int, message: Message[Any], counted: tuple[Capacity, ...]
+    ) -> HandlerSlots:
+        """Take one of the ``limit`` slots of ``handler``. While the message waits, others may use its capacities."""
+        slots = self._handler_slots.get(handler)
+        if slots is None:
+            slots = self._handler_slots[handler] = HandlerSlots(limit)
+        if slots.try_acquire():
+            return slots
+        handle = self._tasks.current()
+        handle.is_queued = True
+        for capacity in counted:
+            capacity.count_waiting(message.sender, 1)
+        try:
+            self._start_waiting()
+            await slots.wait(message.sender, is_urgent=message.priority == "high")
+        finally:
+            handle.is_queued = False
+            for capacity in counted:
+                capacity.count_waiting(message.sender, -1)
+        if self._is_stopping:
+            slots.release()
+            raise asyncio.CancelledError  # see ``finish``
+        return slots
+
+    def _why_stale(
+        self, message: Message[Any], counted: tuple[Capacity, ...], arrived_ns: int, until: float
+    ) -> HandlerFault | None:
+        """Return why a message that may have waited for a slot must no longer be handled, or None."""
+        if denial := self._registry.denial(message.sender, ""):
+            return HandlerFault(DENIED, str(denial))
+        if asyncio.get_running_loop().time() >= until:
+            return HandlerFault(LATE, "its handler had no free slot in time")
+        # If the sender waits for an acknowledgement or a receipt, it decides itself when to give up.
+        ttl_s = message.ttl if self._for_messages in counted else None
+        if ttl_s is not None and self._env.mono() - arrived_ns > ttl_s * SECOND:
+            return HandlerFault(EXPIRED, "")
+        return None
 
     def _forget_partly(self, peer: NodeId, fault: StorageFault) -> None:
         """The writes of the handlers that succeeded were rolled back, so all handlers have to run again."""
@@ -504,7 +605,7 @@ class Handlers:
             await self._begun.wait()
         if handler is None:
             fault = await self._run_message_handlers(
-                peer, message.body, context, until=inf if context.key else deadline
+                peer, message.body, context, counted=(capacity,), until=inf if context.key else deadline
             )
             if fault is None:
                 return Reply(number, "", NONE)
@@ -575,8 +676,8 @@ class Handlers:
         for sender, count in self._backlog.clear().items():
             self.unhandled += count
             self._overflow.drop(sender, count)
-        for task, (_, _, _, rank) in list(self._running.items()):
-            if self._turns.is_waiting(rank):
+        for task, (handle, _, _, rank) in list(self._running.items()):
+            if handle.is_queued or self._turns.is_waiting(rank):
                 self._drop_unbegun(task)
         self._overflow.flush()
 
@@ -594,6 +695,7 @@ class Handlers:
 
     def close(self) -> None:
         """Cancel all handlers without a reply."""
+        self._rate_limits.close()
         for task, run in list(self._running.items()):
             self.interrupted += self._is_awaited(run, self._serial)
             self._cancel(task)

@@ -76,6 +76,10 @@ class Registry:
         known = [handler if _is_redefinition(handler.call, old.call) else old for old in self.on_message]
         self.on_message = tuple(dict.fromkeys(known if handler in known else (*known, handler)))
 
+    def is_listening(self, handler: Handler) -> bool:
+        """Whether this message handler, or a later definition of it, is registered."""
+        return any(_is_redefinition(known.call, handler.call) for known in self.on_message)
+
     def remove(self, function: Callable[..., Any], name: str | None) -> None:
         """Remove ``function`` as the handler of ``name``, or with None from everywhere."""
         for registered, handler in list(self.by_name.items()):

@@ -45,12 +45,13 @@ LIMITED = "limited:"  # the handler has met a rate limit; the seconds of the pau
 DISK = "disk"  # the receiver cannot write to its disk
 LOST = "lost"  # no reply will follow
 DENIED = "denied"
+EXPIRED = "expired"  # the message has waited for longer than its ``ttl``
 ONE = "one"  # a stream was requested, but the handler returns one answer
 MANY = "many"  # one answer was requested, but the handler yields a stream
 DROPPED = {  # how ``node.dropped`` counts a message that was not handled
     NO_HANDLER: DropReason.NO_HANDLER, FAILED: DropReason.HANDLER_FAILED, INVALID: DropReason.INVALID_VALUE,
     BODY: DropReason.INVALID_BODY, LATE: DropReason.HANDLER_TIMEOUT, DISK: DropReason.DISK_REFUSED,
-    DENIED: DropReason.DENIED,
+    DENIED: DropReason.DENIED, EXPIRED: DropReason.EXPIRED,
 }  # fmt: skip
 WORDS_MAX = 1000
 
@@ -62,7 +63,9 @@ class HandlerFault(NamedTuple):
     words: str
 
 
-def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = None) -> HandlerFault:
+def fault_of(
+    wrong: Exception, what: str, context: Context, span: Span | None = None, timeout_advice: str = ""
+) -> HandlerFault:
     """Log the exception of a handler with its trace and span, and return the fault. ``what`` names the message."""
     where = f" (trace {context.trace.id})" if context.trace else ""
     ids = {"trace.id": context.trace.id} if context.trace else {}
@@ -75,7 +78,7 @@ def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = 
             note(logging.WARNING, "%s%s: %s", what, where, wrong)
             return HandlerFault(INVALID, str(wrong))
         case OutOfTime():
-            note(logging.WARNING, "%s%s: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s: %s%s", what, where, wrong, timeout_advice)
             return HandlerFault(LATE, str(wrong))
         case SpaceReadOnly() | BacklogFull() | StorageFailed():  # this node's disk, not the message
             note(logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)

@@ -42,16 +42,21 @@ def check_name(name: str) -> None:
 class Handler:
     """A registered function, with the type of its bodies and its time limit.
 
-    An unsupported annotation raises ``TypeError``, and an invalid timeout ``ValueError``. So these mistakes show at
+    An unsupported annotation raises ``TypeError``, and an invalid limit ``ValueError``. So these mistakes show at
     registration, and not at the first message.
     """
 
-    __slots__ = ("call", "is_stream", "timeout", "wanted")
+    __slots__ = ("__weakref__", "call", "is_stream", "max_concurrency", "timeout", "wanted")
 
-    def __init__(self, function: Callable[[Any], Any], timeout: float | None = None) -> None:
+    def __init__(
+        self, function: Callable[[Any], Any], timeout: float | None = None, max_concurrency: int | None = None
+    ) -> None:
         if timeout is not None and not timeout > 0:
             raise ValueError(f"a handler's timeout must be a positive number of seconds, got {timeout!r}")
+        if max_concurrency is not None and not (isinstance(max_concurrency, int) and max_concurrency > 0):
+            raise ValueError(f"max_concurrency must be a positive integer or None, got {max_concurrency!r}")
         self.call = function
+        self.max_concurrency = max_concurrency  # for messages only
         self.timeout = timeout  # None: the default for messages, or the caller's timeout for requests
         self.is_stream = inspect.isasyncgenfunction(function)
         self.wanted = _body_type(function)

@@ -36,7 +36,7 @@ log = logging.getLogger("gossamer")
 class HandlerTask:
     """A task that runs handlers, one at a time."""
 
-    __slots__ = ("_env", "clean_up_timer", "is_stopping_node", "limit", "spawned", "task")
+    __slots__ = ("_env", "clean_up_timer", "is_queued", "is_stopping_node", "limit", "spawned", "task")
 
     spawned: Timer  # cancels the task outright, unless its handler is stopping the node (``Env.release``)
     task: asyncio.Task[Any]  # from its first step on
@@ -45,6 +45,7 @@ class HandlerTask:
         self._env = env
         self.limit: Limit | None = None  # of the handler, while one runs
         self.clean_up_timer: Timer | None = None  # set from ``cancel`` until that handler has ended
+        self.is_queued = False  # its message waits for a slot of a handler
         self.is_stopping_node = False  # its handler has called ``stop``, which must not wait for it
 
     def cancel(self) -> None:
@@ -104,6 +105,9 @@ class HandlerTasks:
         else:
             handler_task.spawned = self._node_variables.run(self._spawn, coroutine, name)
         return handler_task
+
+    def current(self) -> HandlerTask:
+        return self._started[asyncio.current_task()]
 
     def variables_of(self, sender: NodeId) -> Context | None:
         """Return the context of the caller whose message is being delivered, if that caller is local."""
