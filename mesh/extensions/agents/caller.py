@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Container, Coroutine, Generator, Sequence
+from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
@@ -36,6 +36,7 @@ from mesh.extensions.agents.large_values import Transfer, Transfers, as_message,
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import LoadBalancer, Provider
 from mesh.extensions.agents.records import AgentEntry, may_call
+from mesh.extensions.agents.reserved_slots import STARVED_S
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
 from mesh.extensions.agents.waiting import CURRENT_TRY, SERVES_STEP, CurrentTry
@@ -97,6 +98,12 @@ class Assignment(Protocol):
     def assign(self, offer: Offer) -> None:
         """Note that this provider is asked now, instead of any earlier one."""
 
+    def is_only_call(self) -> bool:
+        """Whether the job has no other call under way."""
+
+    def marked(self, ask: Ask) -> Ask:
+        """Return ``ask`` with the flags of the job, for the provider that was assigned last."""
+
 
 @dataclass(slots=True)
 class _Attempts:
@@ -114,6 +121,11 @@ class _Attempts:
     waits_until: float = -inf  # deadline for waiting while all providers are full
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
     rounds: int = 0  # rounds in which all providers were full
+    waited_s: float = 0.0  # the pauses between those rounds
+
+    @property
+    def is_starved_step(self) -> bool:
+        return self.step_try is not None and self.waited_s >= STARVED_S
 
     def refused(self, key: Key, reason: str, pause_s: float | None = None) -> None:
         self.full.add(key)
@@ -147,6 +159,7 @@ class Caller:
         self._rng, self._clock = context.rng("agents"), context.clock
         self.balancer = LoadBalancer[Key](context.config.score_weights)
         self.job_progress = JobProgress()
+        self.jobs: set[Callable[[Key], int]] = set()  # for each running job, its number of calls at a provider
         self._breakers = Breakers[Key](PAUSE_UNIT_S)
         self._transfers, self._spans = Transfers(context), context.spans
 
@@ -197,7 +210,7 @@ class Caller:
             started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
                 name = handler_name(entry.namespace, entry.name, capability.name)
-                body = self._body(selector, arguments, transfer, is_in_job=assignment is not None)
+                body = self._body(selector, arguments, transfer, tries)
                 answer = msgspec.convert(await self._node.request(node, name, body, timeout=left, key=key), Answer)
                 if answer.code == SENT:
                     answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
@@ -241,6 +254,7 @@ class Caller:
             if tries.step_try is not None:
                 tries.step_try.on_provider_wait(min(pause_s, left_s))
             await asyncio.sleep(min(pause_s, left_s))
+            tries.waited_s += min(pause_s, left_s)
             tries.allow_withdrawal()
             # The answer that has freed a slot may have shown that the rest of the time is too short.
             if self._wait_left_s(tries) < -LAST_ROUND_S:
@@ -348,7 +362,7 @@ class Caller:
             entry = offer[1]
             if key in paused:
                 reason = f"the last calls of the agent {entry.name!r} have failed"
-            elif entry.limit and self.balancer.in_flight(key) >= entry.limit:
+            elif entry.limit and self.balancer.in_flight(key) >= entry.limit and not self._may_claim(key, tries):
                 reason = f"the agent {entry.name!r} is at its limit of open calls"
             elif tries.assignment is not None and not tries.assignment.allows(offer):
                 reason = f"the agent {entry.name!r} already has its share of this job's calls"
@@ -358,6 +372,12 @@ class Caller:
             if key not in tries.full:
                 tries.refused(key, reason)
         return found
+
+    def _may_claim(self, key: Key, tries: _Attempts) -> bool:
+        """Whether to ask a provider that this node's own calls seem to fill, since only a request reserves a slot."""
+        if tries.assignment is not None:
+            return tries.assignment.is_only_call()
+        return tries.is_starved_step and any(calls_at(key) for calls_at in self.jobs)
 
     def _refusal(self, selector: Selector, tries: _Attempts) -> MeshError:
         """Return the error of a call that no provider is left for. Raises ``AccessDenied``."""
@@ -438,9 +458,7 @@ class Caller:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(
-        self, selector: Selector, arguments: Any, transfer: Transfer, *, is_in_job: bool = False
-    ) -> list[Any] | Encoded:
+    def _body(self, selector: Selector, arguments: Any, transfer: Transfer, tries: _Attempts) -> list[Any] | Encoded:
         """Build the request body. Large arguments go into ``transfer``."""
         replace = msgspec.structs.replace
         ask = Ask(
@@ -450,9 +468,11 @@ class Caller:
             transfer=transfer.id,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
             is_in_step=CURRENT_TRY.get() is not None or SERVES_STEP.get(),
-            is_in_job=is_in_job,
             knows_rate_limits=True,
+            is_starved=tries.is_starved_step,
         )
+        if tries.assignment is not None:
+            ask = tries.assignment.marked(ask)
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
             conversation.sent = len(conversation.observed)
@@ -595,7 +615,7 @@ class Answers(Generic[Result]):
             node, entry, capability = self._offer
             name = handler_name(entry.namespace, entry.name, capability.name)
             self._transfer = caller._transfers.open()
-            body = caller._body(self._selector, self._arguments, self._transfer)
+            body = caller._body(self._selector, self._arguments, self._transfer, tries)
             self._items = caller._node.stream(node, name, body)
             self._started_ns, self._loop = caller._record_start(self._offer), asyncio.get_running_loop()
         try:

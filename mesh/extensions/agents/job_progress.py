@@ -1,8 +1,8 @@
 """Tracks when each provider last finished a call for any job. A job is one invocation of ``call_each``.
 
-A job refills its slots at once, so a second job may get none until the first has ended. The second job must distinguish
-this queueing from a provider that is stuck. Plain calls do not count: unlike a job, they may keep a provider full for
-ever.
+No job loses its last slot, so if jobs outnumber the slots, one may get none until another has ended. It must
+distinguish this queueing from a provider that is stuck. Plain calls do not count: unlike a job, they may keep a
+provider full for ever.
 """
 
 from __future__ import annotations

@@ -25,6 +25,8 @@ from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
 from mesh.extensions.agents.job_versions import JobVersions, Pushes
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
+from mesh.extensions.agents.reserved_slots import JobCalls
+from mesh.extensions.agents.wire import Ask
 from mesh.transport.identity import NodeId
 
 CALLS_MAX = 4096  # calls in flight for one job, whatever its concurrency
@@ -43,6 +45,7 @@ class _Batch:
     items: list[Any]
     retries: int  # remaining retries
     in_flight: defaultdict[Key, set[_Batch]]  # of the whole job, by provider
+    job_calls: JobCalls
     offer: Offer | None = None  # of the provider that was asked last
     asked_at: float = 0.0
     stops: int = 0  # number of stops that have interrupted it
@@ -57,8 +60,21 @@ class _Batch:
         self.offer = offer
         self.asked_at = asyncio.get_running_loop().time()
         self.in_flight[key_of(offer)].add(self)
+        self.job_calls.add(self, self.asked_at)
+
+    def is_only_call(self) -> bool:
+        return not self.job_calls.has_others(self)
+
+    def marked(self, ask: Ask) -> Ask:
+        return replace(
+            ask,
+            is_in_job=True,
+            is_starved=self.job_calls.is_starved(self, self.asked_at),
+            may_yield=self.job_calls.may_yield(self),
+        )
 
     def release(self) -> None:
+        self.job_calls.remove(self)
         if self.offer is not None:
             self.in_flight[key_of(self.offer)].discard(self)
 
@@ -107,6 +123,7 @@ class ParallelMap:
         self._starts = range(0, len(items), self._size)  # offsets of the batches that were never taken
         self._returned: deque[_Batch] = deque()  # these are taken first
         self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
+        self._calls = JobCalls()
         self._results: dict[int, Any] = {}  # by the index of the item
         self._versions: defaultdict[str, Counter[NodeId]] = defaultdict(Counter)  # counts the results
         self._slots = 1
@@ -121,6 +138,7 @@ class ParallelMap:
         self._progress_at = asyncio.get_running_loop().time()
         unwatch_agents = self._directory.watchers.add(self._changed.set)
         unwatch_members = self._context.on_members(self._changed.set)
+        self._caller.jobs.add(self._calls_at)
         try:
             async with asyncio.TaskGroup() as group:
                 await self._supervise(group)
@@ -133,6 +151,7 @@ class ParallelMap:
             vars(error)["results"] = dict(sorted(self._results.items()))
             raise error from None
         finally:
+            self._caller.jobs.remove(self._calls_at)
             unwatch_agents()
             unwatch_members()
             self._warn_of_mixed_versions()
@@ -156,6 +175,9 @@ class ParallelMap:
             sender.cancel()  # it pauses after a refusal
         if self._code is not None:
             self._code.close()
+
+    def _calls_at(self, provider: Key) -> int:
+        return len(self._in_flight.get(provider, ()))
 
     def _on_accepted(self) -> None:
         self._progress_at = asyncio.get_running_loop().time()  # the lookup does not count for the timeout
@@ -182,7 +204,7 @@ class ParallelMap:
             return self._returned.popleft() if self._returned else None
         start = self._starts[0]
         self._starts = self._starts[1:]
-        return _Batch(start, self._items[start : start + self._size], self._retries, self._in_flight)
+        return _Batch(start, self._items[start : start + self._size], self._retries, self._in_flight, self._calls)
 
     async def _try(self, batch: _Batch) -> bool:
         """Make one call. Returns whether ``batch`` has its results now."""
@@ -233,6 +255,7 @@ class ParallelMap:
     def _note_progress(self, batch: _Batch) -> None:
         self._has_begun = True
         self._progress_at = asyncio.get_running_loop().time()
+        self._calls.on_served(self._progress_at)
         if batch.offer is not None:
             self._caller.job_progress.on_finished(key_of(batch.offer), self._progress_at)
 

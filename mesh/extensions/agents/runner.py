@@ -30,6 +30,7 @@ from mesh.extensions.agents.open_calls import OpenCalls
 from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import AgentEntry, may_call
+from mesh.extensions.agents.reserved_slots import Reservations
 from mesh.extensions.agents.results import marked
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
 from mesh.extensions.agents.wire import FULL, INVALID, OK, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
@@ -79,6 +80,7 @@ class Runner:
         self._running: Counter[str] = Counter()  # by function
         self._job_calls = 0  # calls that have ended: see ``job_progress``
         self.rate_limits = RateLimits(self.offer_slots)
+        self._reservations = Reservations()
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
         self._task_slots: Sequence[TaskSlots] = ()
         self._idle = asyncio.Event()
@@ -154,7 +156,7 @@ class Runner:
         """Return the reason to refuse a call now, or None."""
         if self._is_warm and not self._started.is_set():
             await self._started.wait()
-        is_restricted = self.agent.callers is not None and not _is_external(request)
+        is_restricted = self.agent.callers is not None and not _flags(request).is_external
         if is_restricted and not may_call(self._agents_of(request.sender), self.entry()):
             return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers or ())} only"
         if self.state != "active":
@@ -167,6 +169,27 @@ class Runner:
             return f"the agent {self.agent.name!r} is not ready"
         if left_s := self.rate_limits.left_s(function.name):
             return f"{function.name!r} has met a rate limit, which lasts another {left_s:.1f} s"
+        if (reason := self._why_full(function)) is not None:
+            if _flags(request).is_starved:
+                self._reservations.add(function.name, self._clock())
+            return reason
+        if self._reservations and (reserved := self._reservations.current(self._clock())):
+            ask = _flags(request)
+            if ask.is_starved:
+                self._reservations.remove(function.name)
+            elif ask.may_yield and any(self._takes_last_slot(function, name) for name in reserved):
+                return f"the agent {self.agent.name!r} has reserved its last slot for another caller"
+        return None
+
+    def _takes_last_slot(self, function: Function, name: str) -> bool:
+        """Whether a call of ``function`` would take the one slot that is free for the function ``name``."""
+        wanted = self.agent.functions.get(name)
+        if wanted is None or self._why_full(wanted) is not None:
+            return False
+        fills_function = name == function.name and self._running[name] + 1 == function.limit
+        return fills_function or self.running + 1 == self.agent.max_concurrency
+
+    def _why_full(self, function: Function) -> str | None:
         if self.agent.max_concurrency is not None and self.running >= self.agent.max_concurrency:
             return f"the agent {self.agent.name!r} is at its limit of open calls"
         if function.limit is not None and self._running[function.name] >= function.limit:
@@ -442,8 +465,9 @@ def _saved_by(call: Call) -> Any:
     return saved
 
 
-def _is_external(request: Request[Any]) -> bool:
+def _flags(request: Request[Any]) -> Ask:
+    """Return the body of a call that is not accepted yet. A malformed one has no flag set."""
     try:
-        return msgspec.convert(request.body, Ask).is_external
+        return msgspec.convert(request.body, Ask)
     except msgspec.ValidationError:
-        return False
+        return Ask(None)

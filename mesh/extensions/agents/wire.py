@@ -43,6 +43,8 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     knows_rate_limits: bool = (
         False  # the step reads the flag of a stream's RETRY_AFTER, which 0.6 would take for a value
     )
+    is_starved: bool = False  # for this and the next, see ``reserved_slots``
+    may_yield: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
