@@ -98,6 +98,9 @@ class Assignment(Protocol):
     def assign(self, offer: Offer) -> None:
         """Note that this provider is asked now, instead of any earlier one."""
 
+    def on_rate_limit(self, pause_s: float) -> None:
+        """Note that a provider accepts no call for that long."""
+
     def is_only_call(self) -> bool:
         """Whether the job has no other call under way."""
 
@@ -132,6 +135,8 @@ class _Attempts:
         self.refusals.append(reason)
         if pause_s is not None:
             self.rate_limits_s += (pause_s,)
+            if self.assignment is not None:
+                self.assignment.on_rate_limit(pause_s)
 
     def allow_withdrawal(self) -> None:
         """Let the step end this call by raising an error, unless the function may have run."""

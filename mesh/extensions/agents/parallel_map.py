@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from mesh.base.errors import AnswerLost, RequestTimeout
 from mesh.base.loggers import escaping_logger
+from mesh.base.retry_hints import LATE, NO_MODULE, hint_of, rate_limit_s
 from mesh.core.extension import Context
 from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
 from mesh.extensions.agents.directory import Directory, Offer
@@ -49,11 +50,19 @@ class _Batch:
     offer: Offer | None = None  # of the provider that was asked last
     asked_at: float = 0.0
     stops: int = 0  # number of stops that have interrupted it
-    timeouts: dict[Key, RequestTimeout] = field(default_factory=dict)
+    failed_at: dict[Key, Exception] = field(default_factory=dict)  # where it has timed out or lacked a module
+    avoided: Container[Key] = ()  # further providers that probably lack that module
+    rate_limit_s: float = 0.0  # the longest pause that it has met
+
+    @property
+    def lacks_module(self) -> bool:
+        return any(hint_of(error) == NO_MODULE for error in self.failed_at.values())
 
     def allows(self, offer: Offer) -> bool:
         key = key_of(offer)
-        return key not in self.timeouts and len(self.in_flight[key]) < (_declared_slots(offer) or LIMIT_USUAL)
+        if key in self.failed_at or key in self.avoided:
+            return False
+        return len(self.in_flight[key]) < (_declared_slots(offer) or LIMIT_USUAL)
 
     def assign(self, offer: Offer) -> None:
         self.release()
@@ -61,6 +70,9 @@ class _Batch:
         self.asked_at = asyncio.get_running_loop().time()
         self.in_flight[key_of(offer)].add(self)
         self.job_calls.add(self, self.asked_at)
+
+    def on_rate_limit(self, pause_s: float) -> None:
+        self.rate_limit_s = max(self.rate_limit_s, pause_s)
 
     def is_only_call(self) -> bool:
         return not self.job_calls.has_others(self)
@@ -132,6 +144,8 @@ class ParallelMap:
         self._has_begun = False  # a provider has taken a call, so an absent one is probably restarting
         self._progress_at = 0.0  # when such a call last ended
         self._busy_at = -math.inf  # when a refusal last showed that some provider has not stopped
+        self._rate_limit_s = 0.0  # the longest pause of a provider, which is added to the wait for a result
+        self._lacking: set[Key] = set()  # the providers that have raised ``ImportError``
 
     async def run(self) -> list[Any]:
         """Return the results in the order of the items. An error that is not returned ends the run."""
@@ -196,8 +210,8 @@ class ParallelMap:
 
     def _take(self) -> _Batch | None:
         for batch in self._returned:
-            # One that has timed out cannot use every slot, and must not hold up those that can.
-            if not batch.timeouts or any(map(batch.allows, self._caller.usable(self._selector))):
+            # One that has failed somewhere cannot use every slot, and must not hold up those that can.
+            if not batch.failed_at or any(map(batch.allows, self._caller.usable(self._selector))):
                 self._returned.remove(batch)
                 return batch
         if not self._starts:
@@ -211,15 +225,10 @@ class ParallelMap:
         try:
             results = await self._call(batch)
         except Exception as error:  # noqa: BLE001 - it is raised or returned, unless the call is repeated
-            if _is_refusal(error):
-                is_repeated = self._may_wait(error)
-            else:
-                self._note_progress(batch)
-                is_repeated = self._take_retry(batch, error)
-            if is_repeated:
+            if self._may_repeat(batch, error):
                 return False
             # A refusal would claim that the function has not run.
-            cause = next(iter(batch.timeouts.values()), error) if _is_refusal(error) else error
+            cause = next(iter(batch.failed_at.values()), error) if _is_refusal(error) else error
             if not self._returns_errors:
                 cause.add_note(self._describe(batch))
                 raise cause from None
@@ -234,6 +243,9 @@ class ParallelMap:
     async def _call(self, batch: _Batch) -> list[Any]:
         """Return one result for each item of ``batch``."""
         arguments = batch.items if self._is_batched else batch.items[0]
+        if self._lacking and batch.lacks_module:
+            # Its retries may be fewer than the machines without the module.
+            batch.avoided = self._lacking if self._untried(batch) - self._lacking else ()
         try:
             value = await self._caller.call(
                 self._selector, arguments, timeout=self._timeout, retries=0, assignment=batch
@@ -270,7 +282,21 @@ class ParallelMap:
         node, _, _ = batch.offer
         return f"{text}, and was last sent to {self._context.members.name_of(node)}"
 
-    def _may_wait(self, refusal: Exception) -> bool:
+    def _may_repeat(self, batch: _Batch, error: Exception) -> bool:
+        """Return whether ``batch`` goes back to the queue after ``error``."""
+        pause_s = rate_limit_s(error)
+        self._rate_limit_s = max(self._rate_limit_s, batch.rate_limit_s, pause_s or 0.0)
+        if pause_s is not None:
+            self._has_begun = True
+            return self._may_wait(is_busy=True)
+        if not _is_refusal(error):
+            self._note_progress(batch)
+            return self._take_retry(batch, error)
+        if batch.lacks_module and not self._untried(batch):
+            return False
+        return self._may_wait(is_busy=isinstance(error, ProvidersBusy))
+
+    def _may_wait(self, *, is_busy: bool) -> bool:
         """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
         if self._directory.is_closed:
             return False  # this node has stopped
@@ -283,8 +309,8 @@ class ParallelMap:
             # Its providers work for another job, and this one's turn will come.
             self._has_begun = True
             self._progress_at = served_at
-        deadline = self._progress_at + wait_s
-        if isinstance(refusal, ProvidersBusy):
+        deadline = self._progress_at + wait_s + self._rate_limit_s
+        if is_busy:
             self._busy_at = now
         elif not self._has_begun:
             return False  # the name may be wrong, or no provider was started
@@ -304,9 +330,18 @@ class ParallelMap:
         is_repeatable = isinstance(error, AnswerLost)
         if isinstance(error, RequestTimeout):
             error.add_note(_timeout_advice(batch.offer))
-            batch.timeouts[key_of(batch.offer)] = error
+            batch.failed_at[key_of(batch.offer)] = error
             # If the item is the cause, each repetition blocks another provider. So the caller has to ask for it.
             is_repeatable = self._retries_timeouts and capability.idempotent and self._has_other_provider(batch)
+        elif hint_of(error) == LATE:
+            error.add_note(
+                "This is the time limit of the capability, which the timeout of call_each does not extend. "
+                "Raise it with @agent.capability(timeout=…)"
+            )
+        elif hint_of(error) == NO_MODULE and capability.idempotent:
+            batch.failed_at[key_of(batch.offer)] = error
+            self._lacking.add(key_of(batch.offer))
+            is_repeatable = bool(self._untried(batch))
         elif is_repeatable and capability.idempotent and self._retries > 0 and self._has_stopped(node):
             # In a rolling restart, a long call can move from each provider to the next one that stops.
             batch.stops += 1
@@ -322,10 +357,14 @@ class ParallelMap:
         peer = self._directory.member(node)
         return peer is not None and (peer.state == "left" or peer.status == "stopping")
 
+    def _untried(self, batch: _Batch) -> set[Key]:
+        """Return the reachable providers at which ``batch`` has not failed."""
+        return {*map(key_of, self._caller.usable(self._selector))} - batch.failed_at.keys()
+
     def _has_other_provider(self, batch: _Batch) -> bool:
         """Whether ``batch`` has not timed out at some provider yet. One that is absent now may return."""
         providers = {*map(key_of, self._caller.usable(self._selector)), *self._in_flight}
-        return not providers.issubset(batch.timeouts)
+        return not providers.issubset(batch.failed_at)
 
     def _warn_of_mixed_versions(self) -> None:
         if len(self._versions) < 2:
