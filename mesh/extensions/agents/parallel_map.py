@@ -27,6 +27,7 @@ from mesh.extensions.agents.job_versions import JobVersions, Pushes
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
 from mesh.extensions.agents.reserved_slots import JobCalls
+from mesh.extensions.agents.waiting import HOLDER
 from mesh.extensions.agents.wire import Ask
 from mesh.transport.identity import NodeId
 
@@ -83,6 +84,8 @@ class _Batch:
             is_in_job=True,
             is_starved=self.job_calls.is_starved(self, self.asked_at),
             may_yield=self.job_calls.may_yield(self),
+            # A task would store it with the error, and gateways would show it to their callers.
+            wants_traceback=HOLDER.get() is None and not ask.is_in_step,
         )
 
     def release(self) -> None:

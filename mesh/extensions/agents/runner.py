@@ -37,6 +37,7 @@ from mesh.extensions.agents.wire import FULL, INVALID, OK, RETRY_AFTER, SENT, An
 from mesh.messaging.calls.rate_limits import RateLimits
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
+from mesh.messaging.content.tracebacks import WANTS_TRACEBACK
 from mesh.transport.backoff import Backoff
 from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused
@@ -255,6 +256,8 @@ class Runner:
             pause_s = self._pause_after(function, ask, raised)
             if isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step:
                 return Declined(as_body(Answer(RETRY_AFTER, raised.seconds, self.running, rate_limit_s=pause_s)))
+            if ask is not None and ask.wants_traceback:
+                WANTS_TRACEBACK.set(request)
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)

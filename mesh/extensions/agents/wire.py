@@ -45,6 +45,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     )
     is_starved: bool = False  # for this and the next, see ``reserved_slots``
     may_yield: bool = False
+    wants_traceback: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):

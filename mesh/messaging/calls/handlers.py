@@ -61,6 +61,7 @@ from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
 from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares
+from mesh.messaging.content.tracebacks import WANTS_TRACEBACK, frames_of
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, StorageFault
@@ -613,6 +614,7 @@ class Handlers:
             return None if is_over else Reply(number, fault.error, encode_value(fault.words))
         limit = handler.timeout or (self.handler_s if context.key else budget)
         span = None
+        request = None
         try:
             body = self._items_of(peer, message, handler) if message.items else handler.wanted.read(message.body)
             request = Request(body, peer, deadline, context, self._registry.caller(peer))
@@ -636,6 +638,9 @@ class Handlers:
                 return Reply(number, DENIED, denial_body(error))
             fault = fault_of(error, f"the request {message.name!r} of {peer.short}", context, span)
             fault = with_hint(fault, error)
+            if request is not None and WANTS_TRACEBACK.get() is request:
+                frames = [*map(shortened, frames_of(error))]
+                return Reply(number, fault.error, encode_value([fault.words, frames]))
             return Reply(number, fault.error, encode_value(fault.words))
 
     # -- lost peers and shutdown -------------------------------------------------------------------------------------

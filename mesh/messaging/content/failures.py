@@ -28,6 +28,7 @@ from mesh.messaging.content.body import BodyRefused
 from mesh.messaging.content.handler import OutOfTime
 from mesh.messaging.content.metadata import Context
 from mesh.messaging.content.spans import Span
+from mesh.messaging.content.tracebacks import FRAMES_MAX
 from mesh.protocol.reasons import DropReason
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
@@ -129,16 +130,23 @@ def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
             return Busy(peer, name)
         case "lost":
             return AnswerLost(peer, name)
+    frames: list[object] = []
     try:
         value = decode_value(body)
         if error == DENIED and isinstance(value, list) and len(value) == 3:
             return AccessDenied(*(_escaped(str(field)) for field in value))
+        match value:
+            case [str(text), list(sent)]:
+                value, frames = text, sent[:FRAMES_MAX]
         words = _escaped(str(value))
     except ValueRefused as malformed:
         words = f"its error message cannot be decoded: {malformed}"
     if error == BODY:
         return BodyInvalid(peer, name, words)
     failed = HandlerFailed(peer, name, words)
+    if frames:
+        lines = ["Remote traceback (most recent call last):", *(_escaped(str(frame)) for frame in frames)]
+        failed.add_note("\n  ".join(lines))
     if error in (FATAL, NO_MODULE, LATE):
         failed._hint = error
     elif error.startswith(LIMITED):
