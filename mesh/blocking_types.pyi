@@ -37,7 +37,7 @@ from datetime import timedelta
 from mesh.agent_types import Agent
 from mesh.base.type_variables import Result
 from mesh.client import Row
-from mesh.control.client.sql import T as T_________
+from mesh.control.client.sql import T as T__________
 from mesh.control.client.table import ClientTable
 from mesh.control.client.table import Other as Other_
 from mesh.core.handles import T as T__
@@ -60,18 +60,18 @@ from mesh.extensions.consensus.recipes.keys import KeyEntry
 from mesh.extensions.consensus.recipes.keys import KeyList
 from mesh.extensions.consensus.recipes.lease import Lease
 from mesh.extensions.consensus.recipes.lock import Holder
-from mesh.extensions.consensus.recipes.lock import T as T____
+from mesh.extensions.consensus.recipes.lock import T as T_____
 from mesh.extensions.consensus.recipes.watch import KeyChange
 from mesh.extensions.gateway.backends.base import Backend
 from mesh.extensions.gateway.backends.base import Message
 from mesh.extensions.gateway.backends.base import Reply
-from mesh.extensions.namespaces.namespace import T as T________
+from mesh.extensions.namespaces.namespace import T as T_________
 from mesh.extensions.tasks.api.handle import OnRead
-from mesh.extensions.tasks.api.handle import T as T___
+from mesh.extensions.tasks.api.handle import T as T____
 from mesh.extensions.tasks.execution.context import ChildOptions
-from mesh.extensions.tasks.execution.context import T as T___________
+from mesh.extensions.tasks.execution.context import T as T____________
 from mesh.extensions.tasks.execution.step_options import P
-from mesh.extensions.tasks.execution.step_options import T as T__________
+from mesh.extensions.tasks.execution.step_options import T as T___________
 from mesh.extensions.tasks.journal.entries import Priority
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.status import Status
@@ -87,16 +87,17 @@ from mesh.messaging.topics.subscription import Chunk
 from mesh.messaging.topics.subscription import TopicMessage
 from mesh.node import A
 from mesh.node import Node
+from mesh.node import T as T___
 from mesh.protocol.facts import Fact
 from mesh.protocol.joining import JoinState
 from mesh.shared_methods import T
 from mesh.state.listener import ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.logs.rejected_writes import LostWrite
-from mesh.state.space import T as T_____
-from mesh.state.sql import T as T_______
+from mesh.state.space import T as T______
+from mesh.state.sql import T as T________
 from mesh.state.store import Default
-from mesh.state.store import T as T______
+from mesh.state.store import T as T_______
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
 from os import PathLike
@@ -530,6 +531,7 @@ class BlockingNode:
         kind: Literal["task", "event", "call", "key"] = "task",
     ) -> ArchiveList: ...
     def add(self, agent: A) -> A: ...
+    @overload
     def call_each(
         self,
         capability: str,
@@ -546,6 +548,45 @@ class BlockingNode:
         agent: str | None = None,
         concurrency: int = 64,
         retry_timeouts: bool = False,
+        returns: None = None,
+    ) -> builtins.list[Any]: ...
+    @overload
+    def call_each(
+        self,
+        capability: str,
+        items: Iterable[Any],
+        *,
+        batch: int | None = None,
+        timeout: float | timedelta | None = ...,
+        retries: int = 3,
+        namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None,
+        return_exceptions: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        agent: str | None = None,
+        concurrency: int = 64,
+        retry_timeouts: bool = False,
+        returns: type[T___],
+    ) -> builtins.list[T___]: ...
+    @overload
+    def call_each(
+        self,
+        capability: str,
+        items: Iterable[Any],
+        *,
+        batch: int | None = None,
+        timeout: float | timedelta | None = ...,
+        retries: int = 3,
+        namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None,
+        return_exceptions: bool = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        agent: str | None = None,
+        concurrency: int = 64,
+        retry_timeouts: bool = False,
+        returns: Any,
     ) -> builtins.list[Any]: ...
     def namespace(self, name: str = "default", *, private: bool = False) -> BlockingNamespace: ...
     def explain_call(
@@ -849,7 +890,9 @@ class BlockingTaskHandle(Generic[Result]):
         self, timeout: float | timedelta | None = None, *, returns: None = None, firm: bool = False
     ) -> Result: ...
     @overload
-    def result(self, timeout: float | timedelta | None = None, *, returns: type[T___], firm: bool = False) -> T___: ...
+    def result(
+        self, timeout: float | timedelta | None = None, *, returns: type[T____], firm: bool = False
+    ) -> T____: ...
     @overload
     def result(self, timeout: float | timedelta | None = None, *, returns: Any, firm: bool = False) -> Any: ...
     def stored_result(self, *, is_firm: bool = False, on_read: OnRead | None = None) -> bytes: ...
@@ -880,16 +923,16 @@ class BlockingLock:
     def __exit__(self, *error: object) -> None: ...
     def acquire(self) -> BlockingLease: ...
     @overload
-    def queue(self, *, returns: type[T____]) -> list[Holder[T____]]: ...
+    def queue(self, *, returns: type[T_____]) -> list[Holder[T_____]]: ...
     @overload
     def queue(self, *, returns: Any = None) -> list[Holder]: ...
     @overload
-    def holder(self, *, returns: type[T____]) -> Holder[T____] | None: ...
+    def holder(self, *, returns: type[T_____]) -> Holder[T_____] | None: ...
     @overload
     def holder(self, *, returns: Any = None) -> Holder | None: ...
     def evict(self, token: int) -> bool: ...
     @overload
-    def watch(self, *, returns: type[T____]) -> _Generator[Holder[T____] | None]: ...
+    def watch(self, *, returns: type[T_____]) -> _Generator[Holder[T_____] | None]: ...
     @overload
     def watch(self, *, returns: Any = None) -> _Generator[Holder | None]: ...
     @property
@@ -972,15 +1015,15 @@ class BlockingSpace:
     @overload
     def sql(self, statement: str, *parameters: Any, returns: None = None) -> builtins.list[dict[str, Any]]: ...
     @overload
-    def sql(self, statement: str, *parameters: Any, returns: type[T_____]) -> builtins.list[T_____]: ...
+    def sql(self, statement: str, *parameters: Any, returns: type[T______]) -> builtins.list[T______]: ...
     @overload
     def live(
         self, statement: str, *parameters: Any, returns: None = None
     ) -> BlockingLiveQuery[builtins.list[dict[str, Any]]]: ...
     @overload
     def live(
-        self, statement: str, *parameters: Any, returns: type[T_____]
-    ) -> BlockingLiveQuery[builtins.list[T_____]]: ...
+        self, statement: str, *parameters: Any, returns: type[T______]
+    ) -> BlockingLiveQuery[builtins.list[T______]]: ...
     def defaults(self, values: Mapping[str, Any]) -> None: ...
     def export(self) -> str: ...
     def restore(self, text: str | bytes) -> Restored: ...
@@ -1039,15 +1082,15 @@ class BlockingStore:
     def delete(self, key: str) -> None: ...
     def update(self, changes: Mapping[str, Any], delete: Iterable[str] = ...) -> None: ...
     @overload
-    def get(self, key: str, *, returns: type[T______]) -> T______ | None: ...
+    def get(self, key: str, *, returns: type[T_______]) -> T_______ | None: ...
     @overload
-    def get(self, key: str, default: Default, *, returns: type[T______]) -> T______ | Default: ...
+    def get(self, key: str, default: Default, *, returns: type[T_______]) -> T_______ | Default: ...
     @overload
     def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any: ...
     @property
     def is_empty(self) -> bool: ...
     @overload
-    def scan(self, prefix: str = "", *, returns: type[T______]) -> BlockingScan[T______]: ...
+    def scan(self, prefix: str = "", *, returns: type[T_______]) -> BlockingScan[T_______]: ...
     @overload
     def scan(self, prefix: str = "", *, returns: Any = None) -> BlockingScan: ...
     def page(self, first: str, end: str, count: int) -> list[tuple[str, Any]]: ...
@@ -1286,8 +1329,8 @@ class BlockingTable(Mapping[str, Record_], Generic[Record_]):
     def expire(self, *, before: str | datetime) -> int: ...
     def watch(self) -> BlockingTableWatch[Record_]: ...
 
-class BlockingLiveQuery(Generic[T_______]):
-    def __next__(self) -> T_______: ...
+class BlockingLiveQuery(Generic[T________]):
+    def __next__(self) -> T________: ...
     def end(self) -> None: ...
     def aclose(self) -> None: ...
     def __iter__(self) -> Self: ...
@@ -1463,17 +1506,23 @@ class BlockingNamespace:
         arguments: Any = None,
         *,
         stream: Literal[False] = False,
-        returns: type[T________],
+        returns: type[T_________],
         **options: Any,
-    ) -> T________: ...
+    ) -> T_________: ...
     @overload
     def call(
         self, capability: str, arguments: Any = None, *, stream: Literal[False] = False, **options: Any
     ) -> Any: ...
     @overload
     def call(
-        self, capability: str, arguments: Any = None, *, stream: Literal[True], returns: type[T________], **options: Any
-    ) -> BlockingAnswers[T________]: ...
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        stream: Literal[True],
+        returns: type[T_________],
+        **options: Any,
+    ) -> BlockingAnswers[T_________]: ...
     @overload
     def call(
         self, capability: str, arguments: Any = None, *, stream: Literal[True], **options: Any
@@ -1484,7 +1533,7 @@ class BlockingNamespace:
     def publish(self, topic: str, body: Any, **options: Any) -> None: ...
     def publish_many(self, topic: str, bodies: Iterable[Any], **options: Any) -> None: ...
     @overload
-    def subscribe(self, pattern: str, *, returns: type[T________]) -> BlockingSubscription[T________]: ...
+    def subscribe(self, pattern: str, *, returns: type[T_________]) -> BlockingSubscription[T_________]: ...
     @overload
     def subscribe(self, pattern: str, *, returns: Any = None) -> BlockingSubscription: ...
     @property
@@ -1568,8 +1617,8 @@ class BlockingClientTable(Generic[Record_]):
     def fill(self, field: str, function: Callable[[Record_], Any]) -> int: ...
     def expire(self, *, before: str | datetime) -> int: ...
 
-class BlockingClientLiveQuery(Generic[T_________]):
-    def __next__(self) -> T_________: ...
+class BlockingClientLiveQuery(Generic[T__________]):
+    def __next__(self) -> T__________: ...
     def aclose(self) -> None: ...
     def __iter__(self) -> Self: ...
 
@@ -1691,20 +1740,20 @@ class BlockingLostEvent:
 class BlockingTaskContext:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @overload
     def step(
-        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @property
     def restored(self) -> Any: ...
     def options(
@@ -1720,23 +1769,23 @@ class BlockingTaskContext:
     @overload
     def submit(
         self,
-        task: Callable[..., Awaitable[T___________]],
+        task: Callable[..., Awaitable[T____________]],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T___________]: ...
+    ) -> BlockingTaskHandle[T____________]: ...
     @overload
     def submit(
         self,
-        task: Callable[..., T___________],
+        task: Callable[..., T____________],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T___________]: ...
+    ) -> BlockingTaskHandle[T____________]: ...
     @overload
     def submit(
         self,
@@ -1744,9 +1793,9 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        returns: type[T___________],
+        returns: type[T____________],
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T___________]: ...
+    ) -> BlockingTaskHandle[T____________]: ...
     @overload
     def submit(
         self,
@@ -1769,21 +1818,21 @@ class BlockingTaskContext:
         self,
         question: str,
         data: Any,
-        returns: type[T___________],
+        returns: type[T____________],
         timeout: float | timedelta | None = None,
         *,
         name: str | None = None,
-    ) -> T___________: ...
+    ) -> T____________: ...
     @overload
     def ask(
         self,
         question: str,
         data: Any = None,
         *,
-        returns: type[T___________],
+        returns: type[T____________],
         timeout: float | timedelta | None = None,
         name: str | None = None,
-    ) -> T___________: ...
+    ) -> T____________: ...
     @overload
     def ask(
         self,
@@ -1796,8 +1845,8 @@ class BlockingTaskContext:
     ) -> Any: ...
     @overload
     def receive(
-        self, name: str, timeout: float | timedelta | None = None, *, returns: type[T___________]
-    ) -> T___________: ...
+        self, name: str, timeout: float | timedelta | None = None, *, returns: type[T____________]
+    ) -> T____________: ...
     @overload
     def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Any: ...
     def progress(self, fraction: float, text: str | None = None) -> None: ...
@@ -1816,17 +1865,17 @@ class BlockingTaskContext:
 class BlockingStepOptions:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @overload
     def step(
-        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__________: ...
+        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T___________: ...

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
+T = TypeVar("T")
 
 
 def _if_installed(name: str, target: str) -> tuple[type[Extension], ...]:
@@ -380,24 +381,56 @@ class Node(CoreNode, Work):
             key, items, batch=batch, timeout=timeout, retries=retries, namespace=namespace, progress=progress
         )
 
+    @overload
     def call_each(
         self, capability: str, items: Iterable[Any], *, batch: int | None = None,
         timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
         progress: Callable[[int, int], object] | None = None, return_exceptions: bool = False,
         version: str | None = None, tags: Sequence[str] = (), agent: str | None = None,
-        concurrency: int = 64, retry_timeouts: bool = False,
+        concurrency: int = 64, retry_timeouts: bool = False, returns: None = None,
+    ) -> Coroutine[Any, Any, builtins.list[Any]]: ...  # fmt: skip
+
+    @overload
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, batch: int | None = None,
+        timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None, return_exceptions: Literal[False] = False,
+        version: str | None = None, tags: Sequence[str] = (), agent: str | None = None,
+        concurrency: int = 64, retry_timeouts: bool = False, returns: type[T],
+    ) -> Coroutine[Any, Any, builtins.list[T]]: ...  # fmt: skip
+
+    @overload
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, batch: int | None = None,
+        timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None, return_exceptions: bool = False,
+        version: str | None = None, tags: Sequence[str] = (), agent: str | None = None,
+        concurrency: int = 64, retry_timeouts: bool = False, returns: Any,
+    ) -> Coroutine[Any, Any, builtins.list[Any]]: ...  # fmt: skip
+
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, batch: int | None = None,
+        timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None, return_exceptions: bool = False,
+        version: str | None = None, tags: Sequence[str] = (), agent: str | None = None,
+        concurrency: int = 64, retry_timeouts: bool = False, returns: Any = None,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
         """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
         in the order of ``items``.
 
         Each call receives one item. With ``batch`` it receives a list of at most that many items, and must return as
-        many results. A lost call is repeated on another agent up to ``retries`` times, so the function may run twice
-        for an item. With ``retry_timeouts``, so is a call of an idempotent capability that has timed out.
+        many results, as a list or as the rows of an array. ``returns`` is the type of one item's result.
+
+        A lost call is repeated on another agent up to ``retries`` times, so the function may run twice for an item. So
+        is a call of an idempotent capability that has raised ``ImportError``, or with ``retry_timeouts`` has timed out.
+        After ``RetryAfter(shared=True)``, a call is repeated without using a retry.
+
         ``progress(done, total)`` is called as results arrive. ``version``, ``tags`` and ``agent`` select providers as
         in ``call``. A warning is logged if the results come from different versions.
 
         At most ``concurrency`` calls run at once. Each agent gets as many as its ``max_concurrency`` allows, up to 64.
-        ``timeout`` applies to each call, and to the wait for agents that are full or restart during the job.
+        ``timeout`` applies to each call, and to the wait for agents that are full or restart during the job. The
+        longest pause of a rate limit is added to that wait.
 
         Raises the same errors as ``call``. The error's ``results`` is a dict with the finished results, by index. With
         ``return_exceptions``, all items are tried, and the error of a call takes the place of its results in the list.
@@ -413,6 +446,7 @@ class Node(CoreNode, Work):
             return_exceptions=return_exceptions,
             concurrency=concurrency,
             retry_timeouts=retry_timeouts,
+            returns=returns,
             version=version,
             tags=tags,
             agent=agent,

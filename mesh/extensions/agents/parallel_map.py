@@ -27,6 +27,7 @@ from mesh.extensions.agents.job_versions import JobVersions, Pushes
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
 from mesh.extensions.agents.reserved_slots import JobCalls
+from mesh.extensions.agents.results import as_type, split_batch
 from mesh.extensions.agents.waiting import HOLDER
 from mesh.extensions.agents.wire import Ask
 from mesh.transport.identity import NodeId
@@ -113,6 +114,7 @@ class ParallelMap:
         return_exceptions: bool,
         concurrency: int,
         retry_timeouts: bool,
+        returns: Any,
     ) -> None:
         self._context = context
         self._directory = directory
@@ -127,6 +129,7 @@ class ParallelMap:
         self._timeout = timeout
         self._retries = retries
         self._progress = progress
+        self._item_type = returns
         self._returns_errors = return_exceptions
         self._retries_timeouts = retry_timeouts
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CALLS_MAX:
@@ -255,12 +258,15 @@ class ParallelMap:
             )
         finally:
             batch.release()
-        results = value if self._is_batched else [value]
+        source = f"the call of {self._selector.capability!r}"
+        results = split_batch(value, self._item_type, source) if self._is_batched else [value]
         count = len(batch.items)
         if not isinstance(results, list) or len(results) != count:
             raise ValueError(
                 f"{self._selector.capability!r} was given {count} items and must return a list of that length"
             )
+        if self._item_type is not None:
+            results = [as_type(result, self._item_type, source) for result in results]
         self._note_progress(batch)
         assert batch.offer is not None
         node, entry, capability = batch.offer

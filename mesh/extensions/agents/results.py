@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple, get_origin
 
 from crdt.typed.converter import converter_of
+from crdt.typed.custom import NumpyArray
 from crdt.typed.hints import type_name
 from crdt.typed.plain import plain
 from mesh.extensions.agents.errors import UnexpectedResult
@@ -24,6 +26,20 @@ class Marked(NamedTuple):
 def marked(value: Any) -> Marked:
     """Convert what a function has returned or yielded to its wire form. Raises ``TypeError``."""
     return Marked(plain(value), is_parts(value))
+
+
+def split_batch(value: Any, returns: Any, source: str) -> Any:
+    """Return the rows of ``value`` if it is an array, as plain values that fit ``returns``. Other values stay."""
+    if not isinstance(value, dict) or value.keys() != NumpyArray.__required_keys__:
+        return value
+    try:
+        import numpy as np
+    except ImportError:
+        raise ValueError(f"{source} has returned an array: install numpy on this machine, or return a list") from None
+    array = as_type(value, np.ndarray, source)
+    if array.ndim < 2 or (get_origin(returns) or returns) in (None, Any, list, tuple, Sequence):
+        return array.tolist()
+    return [plain(row) for row in array]
 
 
 def as_type(value: Any, returns: Any, source: str) -> Any:
