@@ -164,7 +164,7 @@ class Caller:
         self._rng, self._clock = context.rng("agents"), context.clock
         self.balancer = LoadBalancer[Key](context.config.score_weights)
         self.job_progress = JobProgress()
-        self.jobs: set[Callable[[Key], int]] = set()  # for each running job, its number of calls at a provider
+        self.jobs: set[Callable[[Key], bool]] = set()  # for each job: whether it can spare a slot of a provider
         self._breakers = Breakers[Key](PAUSE_UNIT_S)
         self._transfers, self._spans = Transfers(context), context.spans
 
@@ -379,10 +379,9 @@ class Caller:
         return found
 
     def _may_claim(self, key: Key, tries: _Attempts) -> bool:
-        """Whether to ask a provider that this node's own calls seem to fill, since only a request reserves a slot."""
-        if tries.assignment is not None:
-            return tries.assignment.is_only_call()
-        return tries.is_starved_step and any(calls_at(key) for calls_at in self.jobs)
+        """Whether to ask a provider that this node's own calls fill, since only a request reserves a slot."""
+        has_no_slot = tries.is_starved_step if tries.assignment is None else tries.assignment.is_only_call()
+        return has_no_slot and any(can_spare(key) for can_spare in self.jobs)
 
     def _refusal(self, selector: Selector, tries: _Attempts) -> MeshError:
         """Return the error of a call that no provider is left for. Raises ``AccessDenied``."""

@@ -158,7 +158,7 @@ class ParallelMap:
         self._progress_at = asyncio.get_running_loop().time()
         unwatch_agents = self._directory.watchers.add(self._changed.set)
         unwatch_members = self._context.on_members(self._changed.set)
-        self._caller.jobs.add(self._calls_at)
+        self._caller.jobs.add(self._can_spare)
         try:
             async with asyncio.TaskGroup() as group:
                 await self._supervise(group)
@@ -171,7 +171,7 @@ class ParallelMap:
             vars(error)["results"] = dict(sorted(self._results.items()))
             raise error from None
         finally:
-            self._caller.jobs.remove(self._calls_at)
+            self._caller.jobs.remove(self._can_spare)
             unwatch_agents()
             unwatch_members()
             self._warn_of_mixed_versions()
@@ -196,8 +196,9 @@ class ParallelMap:
         if self._code is not None:
             self._code.close()
 
-    def _calls_at(self, provider: Key) -> int:
-        return len(self._in_flight.get(provider, ()))
+    def _can_spare(self, provider: Key) -> bool:
+        """Whether this job has a slot at ``provider`` that is not its last one."""
+        return any(map(self._calls.has_others, self._in_flight.get(provider, ())))
 
     def _on_accepted(self) -> None:
         self._progress_at = asyncio.get_running_loop().time()  # the lookup does not count for the timeout
