@@ -108,6 +108,7 @@ async def namespaces(node: Node) -> None:
         group.create_task(branch.publish("sales", Sale(1)))
         group.create_task(branch.publish_many("sales", [Sale(1)]))
         group.create_task(node.call_each("price", [1, 2]))
+        assert_type(await node.call_each("price", [1, 2], returns=int), list[int])
     assert_type(await anext(branch.call("prices", stream=True, returns=Sale)), Sale)
     assert_type(branch.subscribe("sales", returns=Sale), Subscription[Sale])
     branch.call("price", 1)  # mistake

@@ -1,0 +1,295 @@
+"""Jobs and calls beside rate limits, other jobs and broken machines. The workers' own records are the oracle."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections import Counter
+from dataclasses import dataclass
+from random import Random
+
+import pytest
+
+from gossamer import Agent, Fatal, HandlerFailed, ProvidersBusy, RetryAfter, TaskContext, UnexpectedResult
+from gossamer.sim import World
+from mesh.base.retry_hints import is_fatal, rate_limit_s
+from mesh.messaging.content.failures import failure
+from mesh.transport.codec import encode_value
+
+
+def start(world: World, *agents: Agent):
+    """Run each agent on a node of its own, and return a further node."""
+    desk, *hosts = world.spawn(1 + len(agents))
+    for host, agent in zip(hosts, agents, strict=True):
+        host.node.add(agent)
+    world.run_for(3)
+    return desk.node
+
+
+def offering(function, **options) -> Agent:
+    agent = Agent("worker")
+    agent.capability("work", **options)(function)
+    return agent
+
+
+async def sleep(seconds: float) -> float:
+    return await asyncio.sleep(seconds, seconds)
+
+
+def run_task(world: World, node, name: str):
+    task = world.run(node.submit(name))
+    return world.run(task.result(), within=100)
+
+
+# -- rate limits -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_jobs_pass_a_rate_limit_and_pay_once_for_each_item(seed: int) -> None:
+    rng = Random(seed)
+    window_s, workers = rng.choice([3, 20]), rng.randint(1, 3)
+    requests, paid = Counter[float](), []
+
+    async def work(item: int) -> int:
+        requests[world.now // window_s] += 1
+        if requests[world.now // window_s] > 10:
+            limit = RetryAfter(window_s - world.now % window_s + 0.1, shared=True)
+            raise ExceptionGroup("requests", [limit]) if seed % 4 == 3 else limit
+        paid.append(item)
+        return item
+
+    front = Agent("front")
+
+    @front.capability("forward", max_concurrency=2)
+    async def forward(item: int) -> int:
+        return await front.node.call("work", item)
+
+    async def job(items: range, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+        name = "forward" if seed % 2 else "work"
+        assert await desk.call_each(name, items, timeout=5, retries=0, concurrency=4) == [*items]
+
+    async def both() -> None:
+        await asyncio.gather(job(range(25), 0), job(range(25, 40), 1))
+
+    with World(seed) as world:
+        desk = start(world, front, *[offering(work)] * workers)
+        world.run(both(), within=5 * window_s)
+    assert sorted(paid) == [*range(40)]
+    assert max(requests.values()) <= 10 + workers
+
+
+def test_an_endless_limit_ends_the_job_and_pauses_only_its_function(world: World) -> None:
+    async def work(item: int) -> None:
+        raise RetryAfter(20, shared=True)
+
+    agent = offering(work)
+    agent.capability("sleep")(sleep)
+    desk = start(world, agent)
+    began = world.now
+    with pytest.raises(ProvidersBusy, match="rate limit"):
+        world.run(desk.call_each("work", range(3), timeout=5))
+    assert 25 <= world.now - began <= 27
+    with pytest.raises(ProvidersBusy) as refused:
+        world.run(desk.call("work", 1))
+    assert rate_limit_s(refused.value) == pytest.approx(15, abs=2)
+    assert world.run(desk.call("sleep", 0)) == 0
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize("error", [Fatal("declined"), ValueError("Fatal"), RetryAfter(7), RetryAfter(7, shared=True)])
+def test_a_step_learns_what_a_capability_has_raised(world: World, error: Exception, is_stream: bool) -> None:
+    async def work() -> None:
+        raise pickle.loads(pickle.dumps(error))
+
+    async def stream():
+        yield await work()
+
+    boss = Agent("boss")
+
+    async def use() -> list:
+        with pytest.raises(RetryAfter if isinstance(error, RetryAfter) else HandlerFailed) as raised:
+            await (anext(boss.node.call("work", stream=True)) if is_stream else boss.node.call("work"))
+        return [is_fatal(raised.value), rate_limit_s(raised.value)]
+
+    @boss.task("order")
+    async def order(ctx: TaskContext) -> list:
+        return await ctx.step("use", use)
+
+    desk = start(world, boss, offering(stream if is_stream else work))
+    assert run_task(world, desk, "order") == [isinstance(error, Fatal), 7 if getattr(error, "shared", False) else None]
+
+
+@pytest.mark.parametrize("code", ["limited:", "limited:nan", "limited:soon", "unknown"])
+def test_a_malformed_hint_is_an_ordinary_failure_and_frames_stay_text(world: World, code: str) -> None:
+    error = failure(start(world).id, "work", code, encode_value(["no", ["\x1b[2J"]]))
+    assert (error.error, rate_limit_s(error)) == ("no", None)
+    assert error.__notes__[0].endswith("\\x1b[2J")
+
+
+# -- shared workers ----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_step", [False, True])
+@pytest.mark.parametrize("is_same_node", [False, True])
+@pytest.mark.parametrize("limited", ["function", "agent", "agent with two functions"])
+@pytest.mark.parametrize(("workers", "slots", "item_s"), [(1, 2, 0.3), (2, 1, 5), (2, 3, 2)])
+def test_small_work_gets_a_slot_beside_a_large_job(
+    world: World, workers: int, slots: int, item_s: float, limited: str, is_same_node: bool, is_step: bool
+) -> None:
+    worker = Agent("worker", max_concurrency=None if limited == "function" else slots)
+    worker.capability("work", max_concurrency=slots if limited == "function" else None)(sleep)
+    worker.capability("other")(sleep)
+    name = "other" if "two" in limited else "work"
+    boss = Agent("boss")
+
+    @boss.task("small")
+    async def small(ctx: TaskContext) -> None:
+        await ctx.step("call", boss.node.call, name, 0.2)
+
+    (laptop,) = world.spawn(names=["laptop"])
+    laptop.node.add(boss)
+    desk = start(world, *[worker] * workers)
+
+    async def both() -> None:
+        items = [item_s] * int(workers * slots * 30 / item_s)
+        large = asyncio.create_task((laptop.node if is_same_node else desk).call_each("work", items))
+        await asyncio.sleep(2.1)
+        async with asyncio.timeout(item_s + 4):
+            if is_step:
+                await (await laptop.node.submit("small")).result()
+            else:
+                await laptop.node.call_each(name, [0.2] * 3)
+        assert await large == items
+
+    world.run(both(), within=33 + item_s)  # so the large job gets the slot back
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_job_loses_its_last_slot(seed: int) -> None:
+    workers, slots = [(1, 1), (1, 2), (2, 1)][seed % 3]
+    worker = Agent("worker", max_concurrency=slots)
+    worker.capability("work")(sleep)
+
+    async def compete() -> None:
+        short = asyncio.create_task(desk.call_each("work", [2] * 12, timeout=5))
+        await asyncio.sleep(1)
+        others = [desk.call_each("work", [40], timeout=600) for _ in range(3)]
+        assert await asyncio.gather(short, *others) == [[2] * 12, [40], [40], [40]]
+
+    with World(seed) as world:
+        desk = start(world, *[worker] * workers)
+        world.run(compete(), within=200)
+
+
+# -- errors ------------------------------------------------------------------------------------------------------------
+
+
+class MissingExtra(ImportError):
+    pass
+
+
+async def lack_package(seconds: float) -> None:
+    raise MissingExtra("install openpyxl")
+
+
+@pytest.mark.parametrize("broken", [1, 5])
+def test_a_job_avoids_the_machines_without_a_package(world: World, broken: int) -> None:
+    options = {"idempotent": True, "max_concurrency": 2}
+    desk = start(world, offering(sleep, **options), *[offering(lack_package, **options)] * broken)
+    assert world.run(desk.call_each("work", [2] * 30, timeout=5), within=35) == [2] * 30
+
+
+@pytest.mark.parametrize(
+    ("error", "idempotent", "retries", "expected"),
+    [(ImportError, True, 9, 3), (ImportError, True, 1, 2), (ImportError, False, 9, 1), (KeyError, True, 9, 1)],
+)
+def test_only_an_idempotent_import_error_is_repeated(world: World, error, idempotent, retries, expected) -> None:
+    runs = []
+
+    async def work(item: int) -> None:
+        runs.append(item)
+        raise error("ImportError")
+
+    desk = start(world, *[offering(work, idempotent=idempotent)] * 3)
+    with pytest.raises(HandlerFailed):
+        world.run(desk.call_each("work", [1], retries=retries, timeout=None), within=2)
+    assert len(runs) == expected
+
+
+def test_the_time_limit_of_a_capability_names_its_option(world: World) -> None:
+    desk = start(world, offering(sleep, timeout=1))
+    with pytest.raises(HandlerFailed, match=r"capability\(timeout=…\)"):
+        world.run(desk.call_each("work", [2]))
+
+
+def read_age(depth: int) -> None:
+    if depth:
+        read_age(depth - 1)
+    raise KeyError("age") from ValueError("secret")
+
+
+@pytest.mark.parametrize("depth", [0, 100])
+def test_the_error_of_a_job_has_the_remote_frames_only(world: World, depth: int) -> None:
+    desk = start(world, offering(read_age))
+    (error,) = world.run(desk.call_each("work", [depth], return_exceptions=True))
+    assert error.error == "KeyError: 'age'"
+    (note,) = error.__notes__
+    assert note.endswith(f'File "{__file__}", line {read_age.__code__.co_firstlineno + 3}, in read_age')
+    assert "secret" not in note
+    assert "runner.py" not in note
+    assert note.count("\n") <= 40
+    with pytest.raises(HandlerFailed) as single:
+        world.run(desk.call("work", 0))
+    assert not hasattr(single.value, "__notes__")
+
+
+def test_a_task_gets_no_remote_frames(world: World) -> None:
+    boss = Agent("boss")
+
+    def in_thread() -> list[str]:
+        (error,) = boss.node.call_each("work", [0], return_exceptions=True)
+        return getattr(error, "__notes__", [])
+
+    @boss.task("notes")
+    async def notes(ctx: TaskContext) -> list[str]:
+        (error,) = await boss.node.call_each("work", [0], return_exceptions=True)
+        return getattr(error, "__notes__", []) + await ctx.step("job", in_thread)
+
+    assert run_task(world, start(world, boss, offering(read_age)), "notes") == []
+
+
+# -- types of results --------------------------------------------------------------------------------------------------
+
+
+@dataclass
+class Point:
+    x: int
+
+
+@pytest.mark.parametrize("batch", [None, 2])
+def test_returns_is_the_type_of_one_result(world: World, batch: int | None) -> None:
+    async def work(given: int | list[int]):
+        return [*map(Point, given)] if batch else Point(given)
+
+    desk = start(world, offering(work))
+    assert world.run(desk.call_each("work", range(3), batch=batch, returns=Point)) == [*map(Point, range(3))]
+    with pytest.raises(UnexpectedResult):
+        world.run(desk.call_each("work", range(3), batch=batch, returns=int))
+
+
+def test_a_batch_may_return_an_array(world: World) -> None:
+    np = pytest.importorskip("numpy")
+
+    async def work(items: list):
+        return np.array(items[:2], np.float32)
+
+    desk = start(world, offering(work))
+    items = [[1, 2], [3, 4], [5, 6]]
+    rows = world.run(desk.call_each("work", items, batch=2, returns=np.ndarray))
+    assert [(row.dtype, row.tolist()) for row in rows] == [(np.float32, item) for item in items]
+    for returns in (None, list[float]):
+        assert world.run(desk.call_each("work", items, batch=2, returns=returns)) == items
+    assert world.run(desk.call_each("work", [1, 2, 3], batch=2, returns=float)) == [1, 2, 3]
+    with pytest.raises(ValueError, match="was given 3 items"):
+        world.run(desk.call_each("work", items, batch=3, returns=np.ndarray))
