@@ -15,7 +15,9 @@ from crdt.typed.plain import plain
 from mesh.base.error_texts import leaves
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
+from mesh.base.rate_limits import RateLimits
 from mesh.base.retry_hints import rate_limit_s
+from mesh.base.tracebacks import WANTS_TRACEBACK
 from mesh.core import function_threads as threads
 from mesh.core.dropped_calls import NodeCalls
 from mesh.core.extension import Context
@@ -34,10 +36,8 @@ from mesh.extensions.agents.reserved_slots import Reservations
 from mesh.extensions.agents.results import marked
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
 from mesh.extensions.agents.wire import FULL, INVALID, OK, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
-from mesh.messaging.calls.rate_limits import RateLimits
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
-from mesh.messaging.content.tracebacks import WANTS_TRACEBACK
 from mesh.transport.backoff import Backoff
 from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused

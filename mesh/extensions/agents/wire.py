@@ -40,9 +40,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
     is_in_step: bool = False
     is_in_job: bool = False  # ``call_each`` makes it
-    knows_rate_limits: bool = (
-        False  # the step reads the flag of a stream's RETRY_AFTER, which 0.6 would take for a value
-    )
+    knows_rate_limits: bool = False  # 0.6 would take a stream's shared RETRY_AFTER for an item
     is_starved: bool = False  # for this and the next, see ``reserved_slots``
     may_yield: bool = False
     wants_traceback: bool = False

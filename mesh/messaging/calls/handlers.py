@@ -26,7 +26,9 @@ from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
+from mesh.base.rate_limits import RateLimits
 from mesh.base.retry_hints import LATE, rate_limit_s
+from mesh.base.tracebacks import WANTS_TRACEBACK, frames_of
 from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.backlog import Backlog, Waiting
 from mesh.messaging.calls.capacity import Capacity
@@ -34,7 +36,6 @@ from mesh.messaging.calls.handler_slots import HandlerSlots
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.intake import Intake
 from mesh.messaging.calls.overflow import Overflow
-from mesh.messaging.calls.rate_limits import RateLimits
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
 from mesh.messaging.calls.turns import Rank, Turns
@@ -61,7 +62,6 @@ from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
 from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares
-from mesh.messaging.content.tracebacks import WANTS_TRACEBACK, frames_of
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, StorageFault

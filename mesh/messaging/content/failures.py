@@ -24,11 +24,11 @@ from mesh.base.errors import (
 )
 from mesh.base.loggers import FIELDS
 from mesh.base.retry_hints import FATAL, LATE, NO_MODULE, is_fatal, rate_limit_s
+from mesh.base.tracebacks import FRAMES_MAX
 from mesh.messaging.content.body import BodyRefused
 from mesh.messaging.content.handler import OutOfTime
 from mesh.messaging.content.metadata import Context
 from mesh.messaging.content.spans import Span
-from mesh.messaging.content.tracebacks import FRAMES_MAX
 from mesh.protocol.reasons import DropReason
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused

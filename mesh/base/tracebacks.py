@@ -13,7 +13,7 @@ from types import FrameType
 from mesh.base.error_texts import leaves
 
 FRAMES_MAX = 40  # of a longer traceback, the middle is left out
-CALLING_MODULES = ("mesh.core.", "mesh.messaging.", "mesh.extensions.agents.", "asyncio.", "concurrent.futures.")
+CALLING_MODULES = ("mesh.", "asyncio.", "concurrent.futures.")
 
 WANTS_TRACEBACK: ContextVar[object] = ContextVar("gossamer.wants_traceback", default=None)
 """A handler sets this to its request if the caller has asked. A flag would be inherited by nested local requests."""
