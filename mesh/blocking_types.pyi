@@ -37,7 +37,7 @@ from datetime import timedelta
 from mesh.agent_types import Agent
 from mesh.base.type_variables import Result
 from mesh.client import Row
-from mesh.control.client.sql import T as T__________
+from mesh.control.client.sql import T as T_________
 from mesh.control.client.table import ClientTable
 from mesh.control.client.table import Other as Other_
 from mesh.core.handles import T as T__
@@ -60,18 +60,18 @@ from mesh.extensions.consensus.recipes.keys import KeyEntry
 from mesh.extensions.consensus.recipes.keys import KeyList
 from mesh.extensions.consensus.recipes.lease import Lease
 from mesh.extensions.consensus.recipes.lock import Holder
-from mesh.extensions.consensus.recipes.lock import T as T_____
+from mesh.extensions.consensus.recipes.lock import T as T____
 from mesh.extensions.consensus.recipes.watch import KeyChange
 from mesh.extensions.gateway.backends.base import Backend
 from mesh.extensions.gateway.backends.base import Message
 from mesh.extensions.gateway.backends.base import Reply
-from mesh.extensions.namespaces.namespace import T as T_________
+from mesh.extensions.namespaces.namespace import T as T________
 from mesh.extensions.tasks.api.handle import OnRead
-from mesh.extensions.tasks.api.handle import T as T____
+from mesh.extensions.tasks.api.handle import T as T___
 from mesh.extensions.tasks.execution.context import ChildOptions
-from mesh.extensions.tasks.execution.context import T as T____________
+from mesh.extensions.tasks.execution.context import T as T___________
 from mesh.extensions.tasks.execution.step_options import P
-from mesh.extensions.tasks.execution.step_options import T as T___________
+from mesh.extensions.tasks.execution.step_options import T as T__________
 from mesh.extensions.tasks.journal.entries import Priority
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.status import Status
@@ -87,17 +87,16 @@ from mesh.messaging.topics.subscription import Chunk
 from mesh.messaging.topics.subscription import TopicMessage
 from mesh.node import A
 from mesh.node import Node
-from mesh.node import T as T___
 from mesh.protocol.facts import Fact
 from mesh.protocol.joining import JoinState
 from mesh.shared_methods import T
 from mesh.state.listener import ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.logs.rejected_writes import LostWrite
-from mesh.state.space import T as T______
-from mesh.state.sql import T as T________
+from mesh.state.space import T as T_____
+from mesh.state.sql import T as T_______
 from mesh.state.store import Default
-from mesh.state.store import T as T_______
+from mesh.state.store import T as T______
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
 from os import PathLike
@@ -567,8 +566,8 @@ class BlockingNode:
         agent: str | None = None,
         concurrency: int = 64,
         retry_timeouts: bool = False,
-        returns: type[T___],
-    ) -> builtins.list[T___]: ...
+        returns: type[T],
+    ) -> builtins.list[T]: ...
     @overload
     def call_each(
         self,
@@ -890,9 +889,7 @@ class BlockingTaskHandle(Generic[Result]):
         self, timeout: float | timedelta | None = None, *, returns: None = None, firm: bool = False
     ) -> Result: ...
     @overload
-    def result(
-        self, timeout: float | timedelta | None = None, *, returns: type[T____], firm: bool = False
-    ) -> T____: ...
+    def result(self, timeout: float | timedelta | None = None, *, returns: type[T___], firm: bool = False) -> T___: ...
     @overload
     def result(self, timeout: float | timedelta | None = None, *, returns: Any, firm: bool = False) -> Any: ...
     def stored_result(self, *, is_firm: bool = False, on_read: OnRead | None = None) -> bytes: ...
@@ -923,16 +920,16 @@ class BlockingLock:
     def __exit__(self, *error: object) -> None: ...
     def acquire(self) -> BlockingLease: ...
     @overload
-    def queue(self, *, returns: type[T_____]) -> list[Holder[T_____]]: ...
+    def queue(self, *, returns: type[T____]) -> list[Holder[T____]]: ...
     @overload
     def queue(self, *, returns: Any = None) -> list[Holder]: ...
     @overload
-    def holder(self, *, returns: type[T_____]) -> Holder[T_____] | None: ...
+    def holder(self, *, returns: type[T____]) -> Holder[T____] | None: ...
     @overload
     def holder(self, *, returns: Any = None) -> Holder | None: ...
     def evict(self, token: int) -> bool: ...
     @overload
-    def watch(self, *, returns: type[T_____]) -> _Generator[Holder[T_____] | None]: ...
+    def watch(self, *, returns: type[T____]) -> _Generator[Holder[T____] | None]: ...
     @overload
     def watch(self, *, returns: Any = None) -> _Generator[Holder | None]: ...
     @property
@@ -1015,15 +1012,15 @@ class BlockingSpace:
     @overload
     def sql(self, statement: str, *parameters: Any, returns: None = None) -> builtins.list[dict[str, Any]]: ...
     @overload
-    def sql(self, statement: str, *parameters: Any, returns: type[T______]) -> builtins.list[T______]: ...
+    def sql(self, statement: str, *parameters: Any, returns: type[T_____]) -> builtins.list[T_____]: ...
     @overload
     def live(
         self, statement: str, *parameters: Any, returns: None = None
     ) -> BlockingLiveQuery[builtins.list[dict[str, Any]]]: ...
     @overload
     def live(
-        self, statement: str, *parameters: Any, returns: type[T______]
-    ) -> BlockingLiveQuery[builtins.list[T______]]: ...
+        self, statement: str, *parameters: Any, returns: type[T_____]
+    ) -> BlockingLiveQuery[builtins.list[T_____]]: ...
     def defaults(self, values: Mapping[str, Any]) -> None: ...
     def export(self) -> str: ...
     def restore(self, text: str | bytes) -> Restored: ...
@@ -1082,15 +1079,15 @@ class BlockingStore:
     def delete(self, key: str) -> None: ...
     def update(self, changes: Mapping[str, Any], delete: Iterable[str] = ...) -> None: ...
     @overload
-    def get(self, key: str, *, returns: type[T_______]) -> T_______ | None: ...
+    def get(self, key: str, *, returns: type[T______]) -> T______ | None: ...
     @overload
-    def get(self, key: str, default: Default, *, returns: type[T_______]) -> T_______ | Default: ...
+    def get(self, key: str, default: Default, *, returns: type[T______]) -> T______ | Default: ...
     @overload
     def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any: ...
     @property
     def is_empty(self) -> bool: ...
     @overload
-    def scan(self, prefix: str = "", *, returns: type[T_______]) -> BlockingScan[T_______]: ...
+    def scan(self, prefix: str = "", *, returns: type[T______]) -> BlockingScan[T______]: ...
     @overload
     def scan(self, prefix: str = "", *, returns: Any = None) -> BlockingScan: ...
     def page(self, first: str, end: str, count: int) -> list[tuple[str, Any]]: ...
@@ -1329,8 +1326,8 @@ class BlockingTable(Mapping[str, Record_], Generic[Record_]):
     def expire(self, *, before: str | datetime) -> int: ...
     def watch(self) -> BlockingTableWatch[Record_]: ...
 
-class BlockingLiveQuery(Generic[T________]):
-    def __next__(self) -> T________: ...
+class BlockingLiveQuery(Generic[T_______]):
+    def __next__(self) -> T_______: ...
     def end(self) -> None: ...
     def aclose(self) -> None: ...
     def __iter__(self) -> Self: ...
@@ -1506,23 +1503,17 @@ class BlockingNamespace:
         arguments: Any = None,
         *,
         stream: Literal[False] = False,
-        returns: type[T_________],
+        returns: type[T________],
         **options: Any,
-    ) -> T_________: ...
+    ) -> T________: ...
     @overload
     def call(
         self, capability: str, arguments: Any = None, *, stream: Literal[False] = False, **options: Any
     ) -> Any: ...
     @overload
     def call(
-        self,
-        capability: str,
-        arguments: Any = None,
-        *,
-        stream: Literal[True],
-        returns: type[T_________],
-        **options: Any,
-    ) -> BlockingAnswers[T_________]: ...
+        self, capability: str, arguments: Any = None, *, stream: Literal[True], returns: type[T________], **options: Any
+    ) -> BlockingAnswers[T________]: ...
     @overload
     def call(
         self, capability: str, arguments: Any = None, *, stream: Literal[True], **options: Any
@@ -1533,7 +1524,7 @@ class BlockingNamespace:
     def publish(self, topic: str, body: Any, **options: Any) -> None: ...
     def publish_many(self, topic: str, bodies: Iterable[Any], **options: Any) -> None: ...
     @overload
-    def subscribe(self, pattern: str, *, returns: type[T_________]) -> BlockingSubscription[T_________]: ...
+    def subscribe(self, pattern: str, *, returns: type[T________]) -> BlockingSubscription[T________]: ...
     @overload
     def subscribe(self, pattern: str, *, returns: Any = None) -> BlockingSubscription: ...
     @property
@@ -1617,8 +1608,8 @@ class BlockingClientTable(Generic[Record_]):
     def fill(self, field: str, function: Callable[[Record_], Any]) -> int: ...
     def expire(self, *, before: str | datetime) -> int: ...
 
-class BlockingClientLiveQuery(Generic[T__________]):
-    def __next__(self) -> T__________: ...
+class BlockingClientLiveQuery(Generic[T_________]):
+    def __next__(self) -> T_________: ...
     def aclose(self) -> None: ...
     def __iter__(self) -> Self: ...
 
@@ -1740,20 +1731,20 @@ class BlockingLostEvent:
 class BlockingTaskContext:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @overload
     def step(
-        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @property
     def restored(self) -> Any: ...
     def options(
@@ -1769,23 +1760,23 @@ class BlockingTaskContext:
     @overload
     def submit(
         self,
-        task: Callable[..., Awaitable[T____________]],
+        task: Callable[..., Awaitable[T___________]],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T____________]: ...
+    ) -> BlockingTaskHandle[T___________]: ...
     @overload
     def submit(
         self,
-        task: Callable[..., T____________],
+        task: Callable[..., T___________],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T____________]: ...
+    ) -> BlockingTaskHandle[T___________]: ...
     @overload
     def submit(
         self,
@@ -1793,9 +1784,9 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        returns: type[T____________],
+        returns: type[T___________],
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T____________]: ...
+    ) -> BlockingTaskHandle[T___________]: ...
     @overload
     def submit(
         self,
@@ -1818,21 +1809,21 @@ class BlockingTaskContext:
         self,
         question: str,
         data: Any,
-        returns: type[T____________],
+        returns: type[T___________],
         timeout: float | timedelta | None = None,
         *,
         name: str | None = None,
-    ) -> T____________: ...
+    ) -> T___________: ...
     @overload
     def ask(
         self,
         question: str,
         data: Any = None,
         *,
-        returns: type[T____________],
+        returns: type[T___________],
         timeout: float | timedelta | None = None,
         name: str | None = None,
-    ) -> T____________: ...
+    ) -> T___________: ...
     @overload
     def ask(
         self,
@@ -1845,8 +1836,8 @@ class BlockingTaskContext:
     ) -> Any: ...
     @overload
     def receive(
-        self, name: str, timeout: float | timedelta | None = None, *, returns: type[T____________]
-    ) -> T____________: ...
+        self, name: str, timeout: float | timedelta | None = None, *, returns: type[T___________]
+    ) -> T___________: ...
     @overload
     def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Any: ...
     def progress(self, fraction: float, text: str | None = None) -> None: ...
@@ -1865,17 +1856,17 @@ class BlockingTaskContext:
 class BlockingStepOptions:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @overload
     def step(
-        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T___________]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, Awaitable[T__________]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, T___________], /, *arguments: P.args, **named: P.kwargs
-    ) -> T___________: ...
+        self, name: str, function: Callable[P, T__________], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__________: ...

@@ -28,7 +28,7 @@ from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.core.restore_extension import RestoreExtension
 from mesh.core.scrub import ScrubExtension
-from mesh.shared_methods import Work
+from mesh.shared_methods import T, Work
 from mesh.transport.address import read_advertised, read_join
 from mesh.transport.base import Discovery, Env
 
@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
-T = TypeVar("T")
 
 
 def _if_installed(name: str, target: str) -> tuple[type[Extension], ...]:
