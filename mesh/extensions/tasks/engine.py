@@ -288,6 +288,7 @@ class Engine(Reasons):
             trace=submission.trace,
             caller=None if guard is None else caller or guard.caller,
             role=submission.role,
+            queued_ms=submission.queued_ms,
         )
 
     def _report_submitted(self, id: str, entry: Submitted) -> None:

@@ -102,6 +102,7 @@ class Submitted(JournalEntry, frozen=True, tag="submitted"):
     start_delay_ms: int = 0  # the ``delay`` from which ``start_ms`` was computed
     preference: Preference | None = None
     role: Role = ""
+    queued_ms: int = 0  # it queues as if it had been due since then; 0 for its own time
 
     @property
     def arguments(self) -> Any:

@@ -98,6 +98,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     cleanup_state: State | None = None  # of its clean-up, while that continues after its end
     is_forced: bool = False  # see ``Requested``
     next_undo: str | None = None  # the name of the undo that runs now, or would run first
+    queued_ms: int = 0
 
     @property
     def open_state(self) -> State:

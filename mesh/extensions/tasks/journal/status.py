@@ -485,6 +485,7 @@ class Status:
             state=self.state,
             version=self.version,
             at_ms=task.at_ms,
+            queued_ms=task.queued_ms,
             by=task.by,
             until_ms=task.until_ms if is_new and not self.retry.count else None,
             ttl_ms=0 if self.starts else task.ttl_ms,

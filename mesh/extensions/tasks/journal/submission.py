@@ -68,6 +68,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_made_up: bool = False
     preference: Preference | None = None
     role: Role = ""
+    queued_ms: int = 0  # see ``Submitted``
 
 
 class Prepared(NamedTuple):

@@ -509,7 +509,7 @@ class Assigner:
                 self.queue.discard(key)
                 return
         task.cause = cause
-        self.queue.add(task.kind, Order(head.priority, head.start_ms or head.at_ms, key))
+        self.queue.add(task.kind, Order(head.priority, head.queued_ms or head.start_ms or head.at_ms, key))
         self._wake.set()
 
     # -- writing in place of an owner --------------------------------------------------------------------------------

@@ -77,6 +77,7 @@ async def _run_next(tasks: Tasks, journal: TaskJournal) -> None:
             namespace=undo.namespace,
             stored=await journal.load(undo.stored),
             priority=parent.task.priority,
+            queued_ms=parent.task.queued_ms or parent.task.start_ms or parent.task.at_ms,
             by=parent.task.by,
             id=undo.id,
             parent=parent.id,

@@ -78,7 +78,7 @@ def confined(submission: Submission, caller: str) -> Submission:
         id = id_of("/", caller, id)
     # With False, a reader could keep the key of an exclusive task from being registered.
     is_exclusive = submission.is_exclusive or None
-    return replace(submission, id=id, plan=None, parent=None, at_ms=None, is_exclusive=is_exclusive)
+    return replace(submission, id=id, plan=None, parent=None, at_ms=None, queued_ms=0, is_exclusive=is_exclusive)
 
 
 async def forward(context: Context, asked: Submit | Steer) -> Any:
