@@ -46,6 +46,8 @@ MISSES_MAX = 3  # one call asks at most this many holders that do not answer, or
 RECENT_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
 AGAIN_S = 0.05  # a caller that waits for units looks again after this long, doubled each time
 AGAIN_MAX_S = 2.0
+WARN_AFTER_S = 30.0  # a longer wait logs the holders that are offline; guess: a restart takes less
+WARN_AGAIN_S = 600.0  # for each quota, since many callers may wait for the same holders
 RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
 HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
 SUCCESSOR_S = 2.0  # for one member to take the rights: three commits and two round trips
@@ -78,6 +80,8 @@ class Quota:
         self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
         self._waiters = Waiters()
         self._overdraft = 0  # as last seen
+        self._warned_of: set[NodeId] = set()  # the holders in the last warning
+        self._warned_at = -inf
         if per is not None and (rights := self.ledger.counter.rights):
             self._usage.use(rights, int(self._context.began * SECOND))  # its usage before the start is not known
 
@@ -109,6 +113,7 @@ class Quota:
 
         If there are too few, wait for them for at most ``wait`` seconds; a task holds no slot meanwhile. Then raises
         ``QuotaExceeded``, which lists the nodes that hold the rest. No unit is used in that case.
+        After 30 s of waiting, a warning names the holders that are offline.
 
         Callers wait in no fixed order. Once one has waited for 10 s, new calls with ``wait`` leave free units to it.
         """
@@ -198,11 +203,30 @@ class Quota:
                         await self._need(units)
                         return self._require_current()
                 except QuotaExceeded:
+                    if clock() - began >= WARN_AFTER_S:
+                        self._warn_of_absent_holders()
                     if clock() >= deadline:
                         raise
                 await without_slot(asyncio.sleep(min(backoff.next_s(), max(deadline - clock(), AGAIN_S))))
                 if self._quotas.is_closed:
                     raise Closed("the wait for a quota", "the node stopped")
+
+    def _warn_of_absent_holders(self) -> None:
+        now = self._context.clock()
+        absent = {node: units for node, units in self._holders().items() if not self._context.is_present(node)}
+        is_repeated = absent.keys() <= self._warned_of and now < self._warned_at + WARN_AGAIN_S
+        if not absent or is_repeated:
+            return
+        self._warned_of = set(absent)
+        self._warned_at = now
+        log.warning(
+            "a caller has waited over %g s for the quota %r, and offline members hold %d of its units: %s. Start "
+            "them, or use `gossamer retire` for those that will not return",
+            WARN_AFTER_S,
+            self.key,
+            sum(absent.values()),
+            ", ".join(map(self._name_of, absent)),
+        )
 
     def _must_yield(self, units: int, since: float) -> bool:
         free = self.free
