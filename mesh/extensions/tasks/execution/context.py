@@ -128,6 +128,7 @@ class TaskContext(BaseTaskContext, Steps):
         - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
         - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
           A longer one stays as it is. A step that raises ``RetryAfter`` sets its next pause itself.
+          With ``retry_for`` and no ``retries``, jitter shortens the fifth and later pauses by up to half.
         - ``fatal``: classes of errors after which the step is not tried again.
         - ``process``: run each try in a new process, which is killed at the ``timeout``, at a cancel, and with the
           node. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.

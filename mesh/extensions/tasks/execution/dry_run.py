@@ -272,7 +272,7 @@ class DryOwnership(Ownership):
 
     def __init__(self, journal: TaskJournal) -> None:
         absent: Any = None
-        super().__init__(journal, key=absent, slots=absent, clock=absent, wall_ms=lambda: 0, entropy=absent)
+        super().__init__(journal, key=absent, slots=absent, clock=absent, wall_ms=lambda: 0, entropy=absent, rng=absent)
         self.epoch, _ = journal.status.epoch
 
     def give_slot(self) -> None: ...

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from random import Random
 from typing import Any
 
 from msgspec import Raw
@@ -39,12 +40,14 @@ class Ownership:
         clock: SharedClock,
         wall_ms: Callable[[], int],
         entropy: Callable[[int], bytes],
+        rng: Random,
     ) -> None:
         self.journal = journal
         self.key = key
         self.clock = clock
         self.wall_ms = wall_ms
         self.entropy = entropy
+        self.rng = rng  # for the pauses of steps
         self.epoch = 0
         self.has_slot = True
         self.is_leaving = False  # the task moves at its next safe point

@@ -177,7 +177,7 @@ class Step:
             error = self._error
             if error is None:
                 return await self._record()
-            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began)
+            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
             if pause_s is None:
                 return await self._record()
             failed += 1

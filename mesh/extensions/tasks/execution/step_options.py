@@ -6,14 +6,17 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from math import inf
+from random import Random
 from typing import Any, ParamSpec, TypeVar, overload
 
 from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
 from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
+from mesh.transport.backoff import pause_after
 
 PAUSE_MIN_S = 0.1  # where no count limits the tries, each of which adds to the journal
-DOUBLINGS_MAX = 30  # so that the pause after very many tries does not overflow
+EXACT_PAUSES = 4  # so a short outage is retried on a predictable schedule
+JITTER = 0.5  # of later pauses; it spreads each one over the whole range down to the one before
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -30,7 +33,9 @@ class Policy:
     has_process: bool = False
     retry_for_s: float | None = None
 
-    def pause_s(self, error: BaseException, failed: int, task_retries: int, elapsed_s: float = 0.0) -> float | None:
+    def pause_s(
+        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random
+    ) -> float | None:
         """Return the pause after ``error``, or None if no try follows.
 
         ``failed`` tries have failed before it, and the first try began ``elapsed_s`` ago.
@@ -45,10 +50,11 @@ class Policy:
             return None
         pause_s = requested_pause_s(error)
         if pause_s is None:
-            # The manual promises these exact lengths, so this is not the shared back-off, which has jitter.
-            doubled_s = self.backoff_s * 2.0 ** min(failed, DOUBLINGS_MAX)
+            # Where a count limits the tries, shorter pauses would make the step give up sooner.
+            jitter = JITTER if retries == inf and failed >= EXACT_PAUSES else 0.0
             limit_s = max(RETRY_MAX_S, self.backoff_s)
-            pause_s = min(doubled_s, limit_s, left_s)
+            doubled_s = pause_after(failed + 1, self.backoff_s, limit_s, rng, jitter)
+            pause_s = min(max(doubled_s, self.backoff_s), left_s)
         return max(pause_s, PAUSE_MIN_S) if retries == inf else pause_s
 
 

@@ -71,6 +71,7 @@ class Worker:
         self._store = engine.store
         self._me = str(node.id)
         self._is_simulated = context.is_simulated
+        self._rng = context.rng("step backoff")
         self._functions: dict[_TaskName, dict[str | None, _Version]] = {}
         self.runs: dict[str, TaskRun] = {}  # by the key of the record
         self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
@@ -161,7 +162,8 @@ class Worker:
         # The slot is taken before the run begins, or the next offer of the same message would count it as free.
         slots.take()
         key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
-        own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
+        clock = self._store.records.clock
+        own = Ownership(journal, key, slots, clock, self._context.now_ms, self._context.entropy, self._rng)
         own.is_simulated = self._is_simulated
         own.grace_s = self._context.config.grace_s
         run = TaskRun(self._node, self._context, self._engine, own, functions, offer, self._me)

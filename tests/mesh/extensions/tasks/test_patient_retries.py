@@ -39,11 +39,25 @@ def tries_of(error, *, call="step", kill_at=None, outage_s=9999, task_retries=0,
 
 @pytest.mark.parametrize("kill_at", [None, 16, 40])
 def test_a_step_is_tried_until_the_end_of_its_period(kill_at):
-    assert tries_of(OSError(), retry_for=60, kill_at=kill_at) == ([0, 1, 3, 7, 15, 31, 60], "failed")
+    assert tries_of(OSError(), retry_for=60, retries=99, kill_at=kill_at) == ([0, 1, 3, 7, 15, 31, 60], "failed")
+
+
+@pytest.mark.parametrize("kill_at", [None, 16, 40])
+def test_without_a_count_later_pauses_have_jitter_and_the_period_stays(kill_at):
+    tries, state = tries_of(OSError(), retry_for=1500, kill_at=kill_at)
+    times = tries.expected
+    assert state == "failed"
+    assert [*times[:5], times[-1]] == pytest.approx([0, 1, 3, 7, 15, 1500], abs=0.3)
+    shares = [(times[number + 1] - times[number]) / min(2**number, 300) for number in range(4, len(times) - 2)]
+    assert 0.5 <= min(shares) < 0.9 and max(shares) < 1.02
+
+
+def test_jitter_shortens_no_pause_below_the_backoff():
+    assert tries_of(OSError(), retry_for=1800, backoff=300) == ([*range(0, 1801, 300)], "failed")
 
 
 def test_a_step_outlasts_an_outage_within_its_period():
-    assert tries_of(OSError(), retry_for=600, outage_s=30) == ([0, 1, 3, 7, 15, 31], "completed")
+    assert tries_of(OSError(), retry_for=600, outage_s=14) == ([0, 1, 3, 7, 15], "completed")
 
 
 def test_a_count_and_a_fatal_error_end_the_period_early():
