@@ -56,6 +56,15 @@ def _warn_of_annotation(function: str, complaint: str) -> None:
     log.warning("the result of %s is recorded, although its return annotation is wrong: %s", function, complaint)
 
 
+@lru_cache(256)
+def _warn_of_retry_for(task: str) -> None:
+    log.warning(
+        "a `once` of the task %.200r ignores retry_for, since it is never tried again. Use a step if its function is "
+        "idempotent, or else catch the errors after which nothing has run, and call `once` with a new name",
+        task,
+    )
+
+
 class Step:
     """One call of ``step`` or ``once``."""
 
@@ -246,6 +255,8 @@ class Step:
         """Call the function unless it may have run before, and record the outcome."""
         attempt = self._attempt
         operation = self._operation
+        if self._policy.retry_for_s is not None:
+            _warn_of_retry_for(attempt.status.task.name)
         await attempt.wait_for_key(operation)
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
