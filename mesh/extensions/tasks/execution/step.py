@@ -65,6 +65,18 @@ def _warn_of_retry_for(task: str) -> None:
     )
 
 
+def _node_method(function: Callable[..., Any]) -> str:
+    """Return the name of the method of a node or namespace that ``function`` is, or "" for any other function."""
+    # The method of a blocking node is a ``partial`` too, which has the name of what it wraps.
+    while isinstance(function, partial) and not hasattr(function, "__wrapped__"):
+        function = function.func
+    return getattr(function, "__name__", "") if getattr(function, "__module__", None) in CALL_MODULES else ""
+
+
+class _Withdrawn(Exception):
+    """Ends the call of a ``once`` that no provider has accepted, after a cancel. The task's function never sees it."""
+
+
 class Step:
     """One call of ``step`` or ``once``."""
 
@@ -284,7 +296,31 @@ class Step:
             text = "the `once` %.200r of the task %s was interrupted, and may have had its effect"
             log.warning(text, self._name, attempt.status.id)
             raise
+        if isinstance(self._error, _Withdrawn):
+            await self._withdraw()
         return await self._record()
+
+    def _may_withdraw(self) -> bool:
+        """Return whether a cancel may end this call for as long as all its requests are refused."""
+        operation = self._operation
+        if not operation.is_once or operation.parent is not None or operation.is_cleanup or operation.handles_error:
+            return False
+        # Any other function may have had an effect before it made the call.
+        return _node_method(self._function) == "call"
+
+    async def _withdraw(self) -> None:
+        """Record that the ``once`` has not run, and wait for the task's interruption. This never returns."""
+        attempt = self._attempt
+        operation = self._operation
+        attempt.update()
+        operation.is_once = False
+        attempt.end.unsure.discard(self._name)
+        attempt.own.notify()
+        await attempt.write(operation, Cleared(self._name, "start"))
+        # The interruption has waited until now, since a clean-up that makes this call would have found it uncertain.
+        operation.has_run_once = False
+        attempt.cleanup.replay.withdrawn.add(self._name)
+        await attempt.cleanup.stop_for_cancel(operation)
 
     async def _commit_start(self) -> None:
         """Return when a majority holds the start, no later owner can miss it, and no cancel came before it."""
@@ -360,13 +396,16 @@ class Step:
 
     def _new_try(self) -> CurrentTry:
         operation = self._operation
+        # Asyncio tasks that the step starts inherit its try. They must not keep the attempt in memory.
+        attempt = weakref.ref(self._attempt)
         return CurrentTry(
             began=operation.try_began,
             timeout_s=self._policy.timeout_s or inf,
             is_retry=self._name in self._attempt.status.operations.failed_tries,
             # The timeout of an enclosing step waits for a ``once``.
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
-            on_provider_wait=partial(_on_provider_wait, weakref.ref(self._attempt), self._name),
+            on_provider_wait=partial(_on_provider_wait, attempt, self._name),
+            on_all_refused=partial(_withdraw_if_canceled, attempt) if self._may_withdraw() else None,
         )
 
     def _encode(self, value: Any) -> None:
@@ -519,8 +558,13 @@ class Step:
         return None
 
 
+def _withdraw_if_canceled(reference: weakref.ref[RunningAttempt]) -> None:
+    attempt = reference()
+    if attempt is not None and attempt.status.request.do == "cancel":
+        raise _Withdrawn
+
+
 def _on_provider_wait(reference: weakref.ref[RunningAttempt], step: str, seconds: float) -> None:
-    # Asyncio tasks that the step starts inherit its try. They must not keep the attempt in memory.
     attempt = reference()
     if attempt is not None and attempt.why is None:
         computing = (call.name for call in attempt.branches if not call.waits and not call.children)

@@ -123,6 +123,8 @@ class Steps:
 
         It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
         raises ``Uncertain`` from then on. Of the options, only ``process`` and ``timeout`` apply to it.
+
+        A cancel waits for the function, unless that is ``node.call`` and all agents have refused the call so far.
         """
         return self._step(name, function, arguments, named, self._policy, is_once=True)
 
