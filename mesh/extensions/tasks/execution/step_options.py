@@ -11,6 +11,8 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
+from mesh.base.retry_hints import is_fatal
+from mesh.extensions.agents.task_function import RETRIES
 from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
 from mesh.transport.backoff import pause_after
 
@@ -47,6 +49,9 @@ class Policy:
             return None
         # A ``TaskGroup`` in the step wraps a fatal error in a group.
         if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
+            return None
+        # Waiting does not fix the ``Fatal`` of a capability. The ordinary tries remain, for other providers.
+        if self.retries is None and is_fatal(error) and failed >= max(task_retries, RETRIES):
             return None
         pause_s = requested_pause_s(error)
         if pause_s is None:

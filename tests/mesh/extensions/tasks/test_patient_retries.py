@@ -9,7 +9,7 @@ from gossamer import Agent, Fatal, HandlerFailed, RetryAfter, TaskContext
 from gossamer.sim import World
 
 
-def tries_of(error, *, call="step", kill_at=None, outage_s=9999, task_retries=0, **options):
+def tries_of(error, *, call="step", is_remote=False, kill_at=None, outage_s=9999, task_retries=0, **options):
     """Return the times of all tries against a service that raises ``error``, and the state of the task."""
     agent = Agent("worker")
     times = []
@@ -19,9 +19,15 @@ def tries_of(error, *, call="step", kill_at=None, outage_s=9999, task_retries=0,
         if world.now - times[0] < outage_s:
             raise error
 
+    async def call_service() -> None:
+        await agent.node.call("service")
+
+    agent.capability("service")(service)
+    function = call_service if is_remote else service
+
     @agent.task("job", retries=task_retries)
     async def job(ctx: TaskContext) -> None:
-        await (getattr(ctx.options(**options), call)("ask", service) if call else service())
+        await (getattr(ctx.options(**options), call)("ask", function) if call else service())
 
     with World(seed=1, skip_idle=True) as world:
         (host,) = world.spawn(1)
@@ -74,6 +80,17 @@ def test_retry_after_sets_the_pause_without_a_cap(call, kill_at):
 def test_the_longest_pause_of_a_group_counts_also_beyond_the_period():
     group = ExceptionGroup("limits", [RetryAfter(5), OSError(), RetryAfter(90)])
     assert tries_of(group, retry_for=60) == ([0, 90], "failed")
+
+
+@pytest.mark.parametrize(
+    ("options", "times"), [({}, [0, 1, 3]), ({"retries": 4}, [0, 1, 3, 7, 15]), ({"task_retries": 3}, [0, 1, 3, 7])]
+)
+def test_the_fatal_error_of_a_capability_leaves_only_the_ordinary_tries(options, times):
+    assert tries_of(Fatal(), is_remote=True, retry_for=600, **options) == (times, "failed")
+
+
+def test_other_errors_of_a_capability_keep_the_period():
+    assert tries_of(OSError("Fatal"), is_remote=True, retry_for=600, outage_s=14) == ([0, 1, 3, 7, 15], "completed")
 
 
 def test_retry_after_repeats_no_once():
