@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec import Raw
 
+from mesh.base.retry_hints import rate_limit_s
 from mesh.base.waits import retry
 from mesh.extensions.records.clock import SharedClock
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
@@ -165,6 +166,15 @@ class Ownership:
     def _on_slot(self) -> None:
         self.has_slot = True
         self.notify()
+
+    def obey_rate_limit(self, error: BaseException) -> None:
+        """Let no new task of this function begin here during the rate limit that ``error`` may report.
+
+        A task has no slot between its tries. So the whole backlog would begin, and spend its tries on the same limit.
+        """
+        pause_s = rate_limit_s(error)
+        if pause_s is not None:
+            self._slots.pause(pause_s)
 
     def give_slot(self) -> None:
         """Give the slot back, or withdraw the request for one."""

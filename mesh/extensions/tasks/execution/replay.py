@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
+from mesh.base.retry_hints import rate_limit_s
 from mesh.extensions.agents.errors import RetryAfter
 from mesh.extensions.tasks.execution.position import Passable
 from mesh.extensions.tasks.journal import failures
@@ -338,8 +339,10 @@ class Errors:
 
 
 def requested_pause_s(error: BaseException) -> float | None:
-    """Return the pause of a ``RetryAfter``, or the longest in a group of errors."""
-    return max((part.seconds for part in error_texts.leaves(error) if isinstance(part, RetryAfter)), default=None)
+    """Return the pause of a ``RetryAfter`` or of rate-limited providers, or the longest in a group of errors."""
+    parts = error_texts.leaves(error)
+    pauses = (part.seconds if isinstance(part, RetryAfter) else rate_limit_s(part) for part in parts)
+    return max((pause_s for pause_s in pauses if pause_s is not None), default=None)
 
 
 def _chain_ids(error: BaseException) -> set[int]:

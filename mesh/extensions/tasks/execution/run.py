@@ -569,6 +569,9 @@ class TaskRun:
         verdict = attempt.calls.errors.judge(
             error, self.status, retries=function.retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
         )
+        if not verdict.step:
+            # A step has reported its own limit, which may have ended long before this replay.
+            self.own.obey_rate_limit(error)
         if attempt.leases is not None:
             verdict = attempt.leases.judge(error, verdict)
         if not verdict.step and attempt.end.too_long is not None:

@@ -206,6 +206,8 @@ class Step:
             await self._end_calls(error)
             attempt.calls.replay_check.expect_again(operation.names)
             attempt.calls.names.release(operation)
+            # The limit has to last as long as this pause, or new tasks would use up the service before the next try.
+            attempt.own.obey_rate_limit(error)
             await self._pause(pause_s)
 
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
@@ -370,6 +372,7 @@ class Step:
             self._encode(value)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
+            attempt.own.obey_rate_limit(error)
             attempt.clear_timeout(operation.inner_order, error)
             if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
                 self._stale_cancels = task.cancelling()

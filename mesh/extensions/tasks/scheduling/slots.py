@@ -35,12 +35,18 @@ class Slots:
     def free(self) -> int:
         """How many new tasks may begin now."""
         # A steady stream of new tasks must not starve those that wait to continue.
-        return 0 if self._waiting else self._runner.free_slots(self._name, self._limit, AT_ONCE)
+        if self._waiting or self._runner.rate_limits.left_s(self._name):
+            return 0
+        return self._runner.free_slots(self._name, self._limit, AT_ONCE)
 
     @property
     def waiting(self) -> int:
         """How many suspended tasks wait to continue."""
         return len(self._waiting)
+
+    def pause(self, seconds: float) -> None:
+        """Let no new task begin for ``seconds``. Those that have begun still get slots."""
+        self._runner.rate_limits.pause(self._name, seconds)
 
     def take(self) -> None:
         """Take a slot, also beyond the limit."""

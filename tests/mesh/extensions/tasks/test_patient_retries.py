@@ -97,6 +97,45 @@ def test_retry_after_repeats_no_once():
     assert tries_of(RetryAfter(1), call="once", retry_for=60, task_retries=2) == ([0], "failed")
 
 
+@pytest.mark.parametrize("shared", [True, False])
+@pytest.mark.parametrize("place", ["step", "once", "group", "capability", "outside of steps"])
+def test_only_a_shared_pause_holds_back_new_tasks_and_only_of_its_function(place, shared):
+    agent = Agent("worker")
+    began = {}
+    served = []
+
+    @agent.capability("service")
+    async def service(name: str) -> None:
+        if name == "first" and world.now < began[name] + 1:
+            limit = RetryAfter(30, shared=shared)
+            raise ExceptionGroup("limits", [limit]) if place == "group" else limit
+        served.append(name)
+
+    async def job(ctx: TaskContext, name: str) -> None:
+        began.setdefault(name, world.now)
+        if place == "outside of steps":
+            await service(name)
+        elif place == "capability" and name != "other":
+            await ctx.step("ask", agent.node.call, "service", name)
+        else:
+            await (ctx.once if place == "once" else ctx.step)("ask", service, name)
+
+    agent.task("job")(job)
+    agent.task("other")(job)
+    with World(seed=1, skip_idle=True) as world:
+        worker, desk = world.spawn(2)
+        worker.node.add(agent)
+        world.run_for(2)
+        for function, name in [("job", "first"), ("job", "second"), ("other", "other")]:
+            world.run(desk.node.submit(function, name))
+            world.run_for(2)
+        world.run_for(40)
+    assert began["second"] - began["first"] == pytest.approx(30 if shared else 2, abs=1)
+    assert began["other"] - began["first"] == pytest.approx(4, abs=1)
+    if shared and place != "once":
+        assert served == ["other", "first", "second"]
+
+
 def test_a_pause_of_zero_does_not_spin():
     times, _ = tries_of(RetryAfter(0), retry_for=1)
     assert len(times.expected) <= 11
