@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
+from types import GenericAlias
 from typing import Any
 
 from msgspec import Raw
@@ -35,7 +36,7 @@ from mesh.messaging.content.spans import Span
 from mesh.transport.tasks import OBSERVER, start_later
 
 SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a larger schema is left out
-# The methods in these modules return the type of ``returns=``.
+# The methods in these modules return the type of ``returns=``, and ``call_each`` a list of that.
 CALL_MODULES = ("mesh.shared_methods", "mesh.node", "mesh.extensions.namespaces.namespace")
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
@@ -97,7 +98,8 @@ class Step:
         self._named = named
         self._wanted = values.result_type(function)
         if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
-            self._wanted = named["returns"]
+            returns = named["returns"]
+            self._wanted = GenericAlias(list, returns) if _node_method(function) == "call_each" else returns
         if self._wanted is Unresolved:
             _warn_unresolved(getattr(function, "__qualname__", "a step"))
         self._function = function
