@@ -7,11 +7,10 @@ from collections.abc import Iterator
 
 from files import AnswersFile, Question
 
-from gossamer import Agent, Fatal, HandlerFailed, Node, RetryAfter, TaskContext, TaskFailed
+from gossamer import Agent, Node, RetryAfter, TaskContext, TaskFailed
 
 OPEN_MAX = 64  # tasks at a time; the workers should have fewer slots, so that they are always busy
-PATIENCE_S = 600  # for a rate limit, or workers that restart
-ERRORS_MAX = 5  # of another kind, such as a wrong API key, which waiting does not fix
+PATIENCE_S = 600  # for a rate limit, or workers that restart. A worker's Fatal ends it after three tries
 
 agent = Agent("coordinator")
 
@@ -19,20 +18,13 @@ agent = Agent("coordinator")
 @agent.task("ask", max_concurrency=OPEN_MAX)
 async def ask(ctx: TaskContext, question: str) -> str:
     """Get the answer to one question."""
-    errors = 0
 
     async def call_worker() -> str:
-        nonlocal errors
         try:
             # In a step, a call waits while all workers are busy, and avoids one that keeps failing.
             return await agent.node.call("answer", question, timeout=None)  # the worker limits the time
         except RetryAfter as limit:
             print(f"The model is busy: {question!r:.60} waits for {limit.seconds:.0f} s", file=sys.stderr)
-            raise
-        except HandlerFailed as failed:
-            errors += 1
-            if errors == ERRORS_MAX:
-                raise Fatal(failed.error) from failed
             raise
 
     return await ctx.options(retry_for=PATIENCE_S).step("answer", call_worker)

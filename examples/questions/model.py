@@ -13,9 +13,9 @@ from email.utils import mktime_tz, parsedate_tz
 
 import aiohttp
 
-from gossamer import RetryAfter
+from gossamer import Fatal, RetryAfter
 
-BUSY_STATUSES = (429, 502, 503, 504)
+BUSY_STATUSES = (408, 429, 502, 503, 504)
 BUSY_PAUSE_S = 5.0  # if a busy service specifies no delay
 
 
@@ -48,9 +48,12 @@ async def tokens(question: str) -> AsyncIterator[str]:
     headers = {"Authorization": f"Bearer {key}"} if key else {}
     async with aiohttp.ClientSession() as session, session.post(url, json=request, headers=headers) as response:
         if response.status in BUSY_STATUSES:
-            raise RetryAfter(pause_s(response.headers.get("Retry-After", "")))
+            # The limit concerns all questions, so the others wait too.
+            raise RetryAfter(pause_s(response.headers.get("Retry-After", "")), shared=True)
         if response.status != 200:
-            raise RuntimeError(f"{url} answered {response.status}: {(await response.text())[:200]}")
+            message = f"{url} answered {response.status}: {(await response.text())[:200]}"
+            # Waiting fixes no fault of the request, such as a wrong API key.
+            raise Fatal(message) if response.status < 500 else RuntimeError(message)
         if response.content_type == "application/json":  # the service does not stream
             yield first_choice(await response.json(), url)["message"]["content"] or ""
             return

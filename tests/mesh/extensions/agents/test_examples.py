@@ -54,7 +54,9 @@ async def test_a_model_that_speaks_the_openai_protocol(home, monkeypatch) -> Non
 
         assert await model.answer("Hi?") == "Hello"
         assert asked[0][0] == "Bearer key" and asked[0][1]["stream"] is True
-        for question, error in {"fail": "402.*no credit", "cut": "no complete", "overload": "overloaded"}.items():
+        with pytest.raises(model.Fatal, match=r"402.*no credit"):
+            await model.answer("fail")
+        for question, error in {"cut": "no complete", "overload": "overloaded"}.items():
             with pytest.raises(RuntimeError, match=error):
                 await model.answer(question)
 

@@ -140,7 +140,7 @@ def test_a_rate_limit_fails_no_question_and_a_wrong_key_fails_soon(example, tmp_
         assert ["401" in record["error"] for record in written] == [True] * 6
     else:
         assert [record.get("answer") for record in written] == ["tea"] * 6
-        assert (len(refused) == 6) == (form != "no header")
+        assert (0 < len(refused) <= SLOTS) == (form != "no header")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
