@@ -81,6 +81,7 @@ nav:
           - Agents: agents.md
           - Crews: crews.md
           - Tasks: tasks.md
+          - Retries and timeouts: retries.md
           - Typed values: task-values.md
           - Schedules: schedules.md
           - Locks, leaders and keys: consensus.md
