@@ -1,12 +1,13 @@
 """`retry_for` and `RetryAfter`: a step outlasts an outage, and a restart changes neither period nor pause."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from email.utils import format_datetime
 
 import pytest
 
 from gossamer import Agent, Fatal, HandlerFailed, RetryAfter, TaskContext
 from gossamer.sim import World
+from tests.test_docs import blocks
 
 
 def tries_of(error, *, call="step", is_remote=False, kill_at=None, outage_s=9999, task_retries=0, **options):
@@ -213,3 +214,51 @@ def test_a_wrong_clock_at_a_takeover_shortens_neither_period_nor_pause(wrong, is
         first.crash()
         world.run_for(125)
     assert [time - times[0] for time in times] == pytest.approx([0, 60, 120], abs=1)
+
+
+@pytest.mark.parametrize("fault", ["stop", "kill"])
+def test_the_numbered_calls_of_the_guide_outlast_a_restart(fault):
+    shop, bank = Agent("shop"), Agent("bank")
+    charges = []
+    (code,) = (text for _, text in blocks("docs/retries.md") if "ctx.once" in text)
+    exec(code, {"agent": shop})
+
+    @bank.capability("charge")
+    async def charge(amount: int) -> str:
+        charges.append(amount)
+        return "paid"
+
+    with World(seed=1, skip_idle=True) as world:
+        first, second, _ = world.spawn(3)
+        first.node.add(shop)
+        second.node.add(bank)
+        world.run_for(2)
+        getattr(second, fault)()
+        task = world.run(first.node.submit("pay", 5))
+        world.run_for(45)
+        second.restart()
+        second.node.add(bank)
+        assert (world.run(task.result()), charges) == ("paid", [5])
+
+
+@pytest.mark.parametrize("days", [[1, 2], [1, 99, 2]], ids=["results", "results and an error"])
+def test_the_next_attempt_gets_the_items_of_call_each_with_their_type(days):
+    agent = Agent("worker")
+    seen = []
+
+    @agent.capability("date")
+    async def date_of(day: int) -> date:
+        return date(2026, 1, day)
+
+    @agent.task("job")
+    async def job(ctx: TaskContext) -> None:
+        dates = await ctx.step("dates", agent.node.call_each, "date", days, returns=date, return_exceptions=True)
+        seen.append([item for item in dates if not isinstance(item, HandlerFailed)])
+        if ctx.attempt == 1:
+            raise OSError
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        host.node.add(agent)
+        world.run(world.run(host.node.submit("job")).result())
+    assert seen == [[date(2026, 1, 1), date(2026, 1, 2)]] * 2
