@@ -177,6 +177,33 @@ def test_a_refund_is_made_in_spite_of_the_cancel(function):
     assert status.is_final
 
 
+def test_parallel_branches_keep_their_refunds():
+    async def rent(ctx, item, seconds):
+        try:
+            await nap(ctx, f"use {item}", seconds)
+        finally:
+            await book(ctx, item)
+
+    async def order(ctx: TaskContext):
+        await asyncio.gather(rent(ctx, "bike", 0.2), rent(ctx, "helmet", 0.6), book(ctx, "charge"))
+
+    ledger, status = cancel_at_a_busy_bank(order)
+    assert (sorted(ledger), status.is_final) == (["bike", "helmet"], True)
+
+
+def test_a_finally_block_may_see_that_its_try_block_was_interrupted():
+    async def order(ctx: TaskContext):
+        outcome = "interrupted"
+        try:
+            await nap(ctx, "ride")
+            outcome = "done"
+        finally:
+            await ctx.once("report", shop.node.call, "book", outcome)
+
+    ledger, status = cancel_at_a_busy_bank(order)
+    assert (ledger, status.is_final) == (["interrupted"], True)
+
+
 def test_a_local_capability_that_has_accepted_the_call_keeps_its_own_calls():
     async def order(ctx: TaskContext):
         await ctx.once("relay", shop.node.call, "relay")
