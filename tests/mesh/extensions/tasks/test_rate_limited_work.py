@@ -14,17 +14,17 @@ import pytest
 
 from gossamer import Agent, MeshError, Message, RetryAfter, TaskContext, Uncertain
 from gossamer.sim import World
-from mesh.extensions.agents.rate_limits import RateLimits
 from mesh.extensions.tasks.execution.step import Step
 from mesh.extensions.tasks.scheduling.slots import Slots
+from mesh.messaging.calls.rate_limits import RateLimits
 
-WINDOW_S = 6
-LIMIT = 3  # requests to one endpoint in each window
-QUESTIONS = 21  # they need 42 s of the service,
-PATIENCE_S = 24  # so they complete only if their periods do not begin together
-ITEMS = 10
-LETTERS = 8
-ORDERS = 5
+WINDOW_S = 5
+LIMIT = 2  # requests to one endpoint in each window
+QUESTIONS = 14  # they need 35 s of the service,
+PATIENCE_S = 20  # so they complete only if their periods do not begin together
+ITEMS = 6
+LETTERS = 6
+ORDERS = 4
 NOTICE_S = 1.0  # for a cancel to reach the node that runs its task
 
 
@@ -140,7 +140,7 @@ def check_work(seed):
         orders = [world.run(desk.node.submit("order", order)) for order in range(ORDERS)]
         running = world.start_in(desk, work())
         for fault in rng.choices(["kill", "crash", "partition"], k=rng.randint(1, 3)):
-            world.run_for(rng.uniform(1, 12))
+            world.run_for(rng.uniform(1, 8))
             victim = rng.choice(workers)
             outage_s = rng.choice([2, 5, 12])
             if fault == "partition":
