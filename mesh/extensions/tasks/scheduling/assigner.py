@@ -145,7 +145,8 @@ class Assigner:
 
     def oldest_pending_s(self) -> float:
         """Return the age of the oldest task that waits for an agent, or 0."""
-        due_ms = self.queue.oldest_due_ms()
+        heads = (task.head for key, task in self._open.items() if key in self.queue)
+        due_ms = min((head.start_ms or head.at_ms for head in heads), default=None)
         return 0.0 if due_ms is None else max(0, self._context.now_ms() - due_ms) / 1000
 
     def held(self) -> int:
@@ -509,7 +510,9 @@ class Assigner:
                 self.queue.discard(key)
                 return
         task.cause = cause
-        self.queue.add(task.kind, Order(head.priority, head.queued_ms or head.start_ms or head.at_ms, key))
+        # The retry period of a step runs on while its task has no owner, so that task must not wait behind a backlog.
+        due_ms = 0 if head.has_failed_try else head.queued_ms or head.start_ms or head.at_ms
+        self.queue.add(task.kind, Order(head.priority, due_ms, key))
         self._wake.set()
 
     # -- writing in place of an owner --------------------------------------------------------------------------------

@@ -85,10 +85,6 @@ class Queue:
                 heap[:] = [order for order in heap if order.key in self._tasks]
                 heapify(heap)
 
-    def oldest_due_ms(self) -> int | None:
-        """Return the earliest time at which one of the tasks could first have started. This costs O(n)."""
-        return min((task.order.due_ms for task in self._tasks.values()), default=None)
-
     def firsts(self) -> Iterator[QueuedTask]:
         """Yield the first task of each kind."""
         for kind, heap in list(self._heaps.items()):

@@ -137,6 +137,36 @@ def test_only_a_shared_pause_holds_back_new_tasks_and_only_of_its_function(place
         assert served == ["other", "first", "second"]
 
 
+def test_a_task_that_has_lost_its_worker_between_two_tries_goes_before_the_backlog():
+    tried = []
+
+    async def service(name: str) -> None:
+        tried.append(name)
+        if len(tried) == 1:
+            raise RetryAfter(2)
+        await asyncio.sleep(1)
+
+    async def job(ctx: TaskContext, name: str) -> None:
+        await ctx.options(retry_for=60).step("ask", service, name)
+
+    with World(seed=1, skip_idle=True) as world:
+        first, second, desk = world.spawn(3)
+        first.node.add(Agent("worker")).task("retried")(job)
+        world.run_for(2)
+        for name in ["older"] * 10 + ["retried"]:
+            world.run(desk.node.submit(name, name))
+        world.run_for(1)
+        first.kill()
+        world.run_for(5)
+        agent = Agent("worker", max_concurrency=1)
+        agent.task("older")(job)
+        agent.task("retried")(job)
+        second.node.add(agent)
+        world.run_for(20)
+    # The offer of another coordinator may reach the idle worker first.
+    assert "retried" in tried[1:3]
+
+
 def test_a_pause_of_zero_does_not_spin():
     times, _ = tries_of(RetryAfter(0), retry_for=1)
     assert len(times.expected) <= 11
