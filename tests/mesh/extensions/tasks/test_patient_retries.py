@@ -1,5 +1,6 @@
 """`retry_for` and `RetryAfter`: a step outlasts an outage, and a restart changes neither period nor pause."""
 
+import asyncio
 from datetime import UTC, date, datetime, timedelta
 from email.utils import format_datetime
 

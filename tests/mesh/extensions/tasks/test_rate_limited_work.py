@@ -14,9 +14,9 @@ import pytest
 
 from gossamer import Agent, MeshError, Message, RetryAfter, TaskContext, Uncertain
 from gossamer.sim import World
+from mesh.base.rate_limits import RateLimits
 from mesh.extensions.tasks.execution.step import Step
 from mesh.extensions.tasks.scheduling.slots import Slots
-from mesh.messaging.calls.rate_limits import RateLimits
 
 WINDOW_S = 5
 LIMIT = 2  # requests to one endpoint in each window
