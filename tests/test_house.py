@@ -89,6 +89,7 @@ CORES = (
     *(f"mesh/state/replica/{each}/*" for each in ("model", "compaction", "repair", "joining")),
     *(f"mesh/state/replica/logs/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
+    "mesh/base/retry_hints.py",
 )  # fmt: skip
 
 # Named by a core only as a type of what it is given; a draw from the global generator is caught as a call.
