@@ -102,6 +102,8 @@ nav:
           - Deploying a change: deploying.md
           - Upgrading gossamer: upgrading.md
           - Backup and restore: backup.md
+          - A lost laptop: lost-laptop.md
+          - Erasing deleted data: erasure.md
           - Export and import: export.md
           - Containers and Kubernetes: containers.md
           - Windows: windows.md
