@@ -91,6 +91,7 @@ class Unreachable(Struct, frozen=True):
     """``member`` counts as present but does not answer, and may have no neighbour left that would notice."""
 
     member: NodeId
+    is_relayed: bool = False  # its answers come over relays, where they may only be waiting behind other data
 
 
 class DialRefused(Struct, frozen=True):

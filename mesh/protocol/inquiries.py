@@ -4,7 +4,8 @@ The system closes the connections of a process that dies, so a closed link is ev
 member and its host refuses a new connection, ``Swim`` declares it down within a round trip, without a suspicion.
 
 It does the same without a refusal if all peers report that their own links to the member have just closed. In the other
-cases in which no peer reaches the member, it is only suspected.
+cases in which no peer reaches the member, it is only suspected. If no link has closed, that is left to the peers that
+have one.
 
 Each peer answers with a verdict: "alive" (the member answered its probe), "silent" (it did not), "closed" (their link
 closed unexpectedly a short time ago) or "unlinked" (they have no link).
@@ -21,7 +22,10 @@ from msgspec import Struct
 from mesh.base.messages import ProbeFor
 from mesh.protocol.effects import CancelTimer, Connect, Effect, Send, SetTimer
 from mesh.protocol.members import Member
+from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
+
+QUEUED_NS_MAX = 30 * SECOND  # the longest wait for a verdict behind other data: about 1 MB at 256 kbit/s
 
 
 class Finding(enum.Enum):
@@ -32,18 +36,30 @@ class Finding(enum.Enum):
     DEAD = 2  # no peer has a link to it, and its host refuses connections
     MUTE = 3  # all peers have just lost their link to it, and its host does not answer: a crash or a partition
     UNCLEAR = 4  # it is suspected, which gives it time to refute
+    WATCHED = 5  # it missed one probe of a peer, as is usual on a busy link; that peer suspects it if it stays silent
 
 
 class Inquiry:
     """The evidence about one member without a link: the verdicts of the peers, and the result of dialling it."""
 
-    __slots__ = ("asked", "dial", "due", "number", "target")
+    __slots__ = ("asked", "began", "dial", "due", "has_closed", "number", "target")
 
-    def __init__(self, target: NodeId, number: int, asked: Iterable[NodeId], dial: str) -> None:
+    def __init__(
+        self,
+        target: NodeId,
+        number: int,
+        asked: Iterable[NodeId],
+        dial: str,
+        *,
+        began: int = 0,
+        has_closed: bool = True,
+    ) -> None:
         self.target = target
         self.number = number  # matches the verdicts with this inquiry
         self.asked: dict[NodeId, str | None] = dict.fromkeys(asked)  # each peer's verdict; None until it answers
-        self.due = 0  # when it is judged at the latest
+        self.began = began
+        self.due = 0  # when it is judged, unless a verdict may still be on its way
+        self.has_closed = has_closed  # the cause is a closed link, and not mere silence
         self.dial = dial  # "refused", "failed", or empty while it is running
 
     def finding(self, *, deadline: bool) -> Finding:
@@ -58,6 +74,8 @@ class Inquiry:
             return Finding.DEAD
         if verdicts and all(verdict == "closed" for verdict in verdicts):
             return Finding.MUTE
+        if "silent" in verdicts and not self.has_closed:
+            return Finding.WATCHED
         return Finding.UNCLEAR
 
 
@@ -77,11 +95,20 @@ class Inquiries:
     It also remembers which links have closed lately, so that this node can answer the inquiries of its peers.
     """
 
-    __slots__ = ("_closed", "_inquiries", "_late_ns", "_memory_ns", "_number", "_wait_ns")
+    __slots__ = ("_closed", "_inquiries", "_is_heard", "_late_ns", "_memory_ns", "_number", "_wait_ns")
 
-    def __init__(self, *, number: Callable[[], int], wait_ns: Callable[[], int], memory_ns: int, late_ns: int) -> None:
+    def __init__(
+        self,
+        *,
+        number: Callable[[], int],
+        wait_ns: Callable[[], int],
+        is_heard: Callable[[NodeId, int], bool],
+        memory_ns: int,
+        late_ns: int,
+    ) -> None:
         self._number = number  # returns a new number for an inquiry
         self._wait_ns = wait_ns  # returns the timeout, which depends on this node's health
+        self._is_heard = is_heard  # whether data has arrived from a peer shortly before the given time
         self._memory_ns = memory_ns  # how long a closed link is remembered
         self._late_ns = late_ns  # a timer that is later than this shows that this node was paused
         self._inquiries: dict[NodeId, Inquiry] = {}
@@ -119,7 +146,8 @@ class Inquiries:
             return []
         number = self._number()
         asked = [peer for peer in peers if peer != target]
-        inquiry = self._inquiries[target] = Inquiry(target, number, asked, dial="" if redial else "failed")
+        inquiry = Inquiry(target, number, asked, dial="" if redial else "failed", began=now, has_closed=redial)
+        self._inquiries[target] = inquiry
         out: list[InquiryEffect] = [Connect(target, member.record.addresses)] if redial else []
         out += [Send(peer, ProbeFor(number, target)) for peer in asked]
         out.append(self._wait(inquiry, now))
@@ -137,6 +165,11 @@ class Inquiries:
             return []
         if now - inquiry.due > self._late_ns:
             return [self._wait(inquiry, now)]  # this node was paused, so the answers may be in its own queue
+        awaited = [peer for peer, verdict in inquiry.asked.items() if verdict is None]
+        may_wait = not inquiry.has_closed and now - inquiry.began < QUEUED_NS_MAX
+        if may_wait and any(self._is_heard(peer, now) for peer in awaited):
+            # That link works, and keeps its order. A refutation would wait behind the same data as the verdict does.
+            return [self._wait(inquiry, now)]
         return self._judge(inquiry, deadline=True)
 
     def on_verdict(self, peer: NodeId, number: int, target: NodeId, verdict: str) -> list[InquiryEffect] | None:

@@ -420,10 +420,10 @@ class Prober:
         watch.probed_for(own, now)
         return [self._send_probe(watch, own), SetTimer(("swim", "ask", watch.peer), self._timeout(watch))]
 
-    def on_ask_due(self, target: NodeId) -> list[ProberEffect]:
-        """Report that an indirect probe of ``target`` has timed out."""
+    def on_ask_due(self, target: NodeId, now: int) -> list[ProberEffect]:
+        """Report that an indirect probe of ``target`` has timed out. Keep probing it, since the askers rely on that."""
         watch = self.watches.get(target)
-        return [] if watch is None else self._answer(watch, "silent")
+        return [] if watch is None else [*self._answer(watch, "silent"), *self.doubt(watch, now)]
 
     def _answer(self, watch: LinkWatch, verdict: str) -> list[ProberEffect]:
         """Send ``verdict`` to all nodes that wait for an indirect probe of this peer."""

@@ -145,6 +145,7 @@ class Swim:
         self._inquiries = Inquiries(
             number=self._prober.number,
             wait_ns=lambda: self._prober.stretched(config.inquiry_ms),
+            is_heard=lambda peer, now: now - self._watches[peer].heard < config.fresh_ms * MILLISECOND,
             memory_ns=config.closed_memory_ms * MILLISECOND,
             late_ns=self._late_ns,
         )
@@ -209,7 +210,9 @@ class Swim:
         match event:
             case Started(addresses):
                 return self._on_started(addresses, now)
-            case Unreachable(member):
+            case Unreachable(member, is_relayed):
+                if is_relayed and (known := self.table.get(member)) is not None:
+                    return self._inquire(known, now, redial=False)
                 return self._suspect(member, now)
             case LinkUp(peer, rtt_ns):
                 return self._on_link_up(peer, rtt_ns, now)
@@ -260,7 +263,7 @@ class Swim:
             case ("swim", "inquiry", NodeId() as target):
                 return self._process(self._inquiries.on_due(target, now), now)
             case ("swim", "ask", NodeId() as target):
-                return self._process(self._prober.on_ask_due(target), now)
+                return self._process(self._prober.on_ask_due(target, now), now)
             case _ if key == SUSPECTED:
                 here = tuple(member.record.node for member in self.table if member.state.is_present)
                 return [*self._partition.on_window(here)]
@@ -342,7 +345,7 @@ class Swim:
     def _on_found(self, target: NodeId, finding: Finding, now: int) -> list[SwimEffect]:
         """Act on the result of an inquiry about ``target``."""
         match finding:
-            case Finding.OPEN:
+            case Finding.OPEN | Finding.WATCHED:
                 return []
             case Finding.ALIVE:
                 self._vouched[target] = now
