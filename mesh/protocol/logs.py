@@ -12,7 +12,7 @@ withheld stream goes only to some members, which exchange it directly.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from mesh.base.messages import Have
@@ -308,6 +308,14 @@ class Logs:
                 first.awaited[slot.stream][slot][peer] = offered
             else:
                 first.retain(slot, lambda node, upto: node != peer)
+
+    def missing_beyond(self, stream: str, peers: Collection[NodeId]) -> dict[Origin, int]:
+        """Return the position here of each log of ``stream`` of which a neighbour has more, but none of ``peers``."""
+        return {
+            slot.origin: self.head(slot).seq
+            for slot, claims in self.lacking.items()
+            if slot.stream == stream and claims.keys().isdisjoint(peers)
+        }
 
     def announcers(self, stream: str, may_deliver: Callable[[NodeId], bool]) -> list[NodeId]:
         """The nodes for whose announcements the first fetch of ``stream`` waits, whether they are linked or not.

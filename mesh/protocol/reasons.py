@@ -99,7 +99,7 @@ class DropReason(StrEnum):
     )
     SNAPSHOT_OF_READER = (
         "snapshot_of_reader",
-        "only a read-only member offered a space's snapshot: this node waits for a link to a member that may write it",
+        "only a read-only member offered a space's snapshot: this node needs an online member that may write it",
     )
     SNAPSHOT_WITH_HOLES = (
         "snapshot_with_holes",

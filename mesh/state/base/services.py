@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
 from crdt.core.blocks import BlockCache
@@ -24,7 +24,7 @@ from mesh.state.disk.sweeper import Sweeper
 from mesh.state.disk.volume import disk_space
 from mesh.state.disk.write_limits import WriteLimits
 from mesh.transport.base import SECOND, Env, Storage
-from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 from mesh.trust.trust import Trust
 
 DROP_REPORT_EVERY_NS = 60 * SECOND
@@ -41,6 +41,8 @@ class Network:
     arriving: Callable[[], list[NodeId]]  # the members whose frames or snapshot are received and not applied yet
     withhold: Callable[[str], None]  # removes this stream from the overlay
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
+    # This node's position in each log of that stream of which only neighbours other than the given ones have more.
+    missing_logs: Callable[[str, Collection[NodeId]], dict[Origin, int]]
     announcers: Callable[[str, Callable[[NodeId], bool]], list[NodeId]]  # see ``Logs.announcers``
     has_fetched: Callable[[str], bool]  # whether the first fetch of this ordinary space is over
     is_unfinished: Callable[[str], bool]  # only a part of that stream has arrived, perhaps in an earlier run

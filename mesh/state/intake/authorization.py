@@ -11,6 +11,7 @@ from mesh.protocol.generations import Generations, read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.rights import OWN_ENTRIES, WriteRights, is_own_entry
 from mesh.state.base.services import Services
+from mesh.state.intake.distant_writers import DistantWriters
 from mesh.state.replica.model.replay import changes_of
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import SECOND
@@ -44,6 +45,7 @@ class Authorization:
         self._generations = generations
         self._present = present  # returns the other members that are online
         self._linked = linked
+        self._distant = DistantWriters(services)
         self._rng = services.env.rng("authorization")
         self._notices: BoundedDict[Notice, int] = BoundedDict(NOTICES_MAX)  # when each expires, in monotonic ns
         self._held_back: list[Notice] = []  # the notices that may not have expired
@@ -84,12 +86,26 @@ class Authorization:
         title, _ = read_stream(stream)
         if self._rights.vouches(peer, title):
             return True
-        writers = sorted(node for node in self._present() if self._rights.vouches(node, title))
+        writers = self._writers(stream)
         if not any(node in self._linked for node in writers):
             self._services.emit_dropped(DropReason.SNAPSHOT_OF_READER)
             if writers:
                 self._services.feed(Wanted(self._rng.choice(writers)))
         return False
+
+    def fetch_from_writer(self, stream: str) -> bool:
+        """Request over relays what no linked writer has of ``stream``. Returns whether there is a writer to ask."""
+        writers = self._writers(stream)
+        distant = [writer for writer in writers if writer not in self._linked]
+        missing = self._services.network.missing_logs(stream, writers)
+        if not distant or not missing:
+            return False
+        self._distant.fetch(stream, distant, missing)
+        return True
+
+    def _writers(self, stream: str) -> list[NodeId]:
+        title, _ = read_stream(stream)
+        return sorted(node for node in self._present() if self._rights.vouches(node, title))
 
     def admits_snapshot(self, peer: NodeId, snapshot: Snapshot) -> bool:
         """Whether a verified snapshot may be joined."""
