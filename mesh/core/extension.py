@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeAlias, TypeVar
 
 from mesh.base.dangers import Dangers
-from mesh.base.errors import Closed, RequestTimeout
+from mesh.base.errors import Closed
 from mesh.base.messages import Note
 from mesh.base.uptime import uptime_ms
 from mesh.core.config import NodeConfig
@@ -179,10 +179,10 @@ class Context:
     ``metrics.counter(name, description)`` and ``metrics.gauge(name, description, read)`` declare metrics.
 
     Internal: ``accept_clients``, ``began``, ``dangers``, ``disk``, ``extension``, ``has_space``, ``heartbeat_clock``,
-    ``hint``, ``identity``, ``is_linked``, ``is_partial``, ``joining``, ``joins``, ``left_behind``, ``listen``,
-    ``members``, ``mesh``, ``namespace``, ``private``, ``progress``, ``query``, ``renew_space``, ``reports``,
-    ``require_current``, ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``, ``title``, ``uptime_ms``,
-    ``wait_for``, ``within``.
+    ``hint``, ``identity``, ``is_congested``, ``is_linked``, ``is_partial``, ``joining``, ``joins``, ``left_behind``,
+    ``listen``, ``members``, ``mesh``, ``namespace``, ``private``, ``progress``, ``query``, ``renew_space``,
+    ``reports``, ``require_current``, ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``, ``title``,
+    ``uptime_ms``, ``wait_for``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/extensions/namespaces/context.py``
@@ -341,16 +341,8 @@ class Context:
         return name
 
     async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
-        """Send a ``request`` that changes nothing, and so is safe to repeat.
-
-        A relayed request can be lost without an error. So if there is no link to the member, the request is sent once
-        more after a third of ``timeout``.
-        """
-        began = self.clock()
-        if not self.is_linked(to):
-            with suppress(RequestTimeout):
-                return await self.request(to, name, body, timeout=timeout / 3)
-        return await self.request(to, name, body, timeout=timeout - min(self.clock() - began, timeout / 3))
+        """Send a ``request`` that changes nothing."""
+        return await self.request(to, name, body, timeout=timeout)
 
     def listen(self, name: str, callback: Callable[[NodeId, bytes], object]) -> None:
         """Pass the sender and the body of each ``send`` to ``callback``. It runs inside a step of the node."""
@@ -373,6 +365,10 @@ class Context:
     def is_linked(self, member: NodeId) -> bool:
         """Whether this node has a link to ``member``. Without one, other members relay what is sent to it."""
         return self._runtime.delivery.out.is_near(member)
+
+    def is_congested(self, member: NodeId) -> bool:
+        """Whether relayed messages to or from ``member`` are held up on their way."""
+        return self._runtime.delivery.out.retransmission.is_congested(member)
 
     def hint(self, hint: Hint) -> None:
         """Dial addresses at which a node of this mesh may be. Those that never answer are given up."""

@@ -26,7 +26,7 @@ from mesh.transport.identity import NodeId
 PAGE = 200  # rows that a member sends at once
 EVENTS_PAGE = 2000  # each page replays a journal, whose size is limited
 MEMBER_S = 10.0  # timeout after which a member counts as unresponsive
-RELAYED_S = 3.0  # a relayed request is sent again then, since a loss on its way is not reported
+KNOWN_S = 3.0  # timeout for the versions that a member has of some rows
 TIMESTAMP_LEAST_S = 1e9  # the year 2001 as a time, and 31 years as a duration
 
 STATES = {
@@ -159,9 +159,8 @@ class Search:
                 if member == context.id:
                     return await self._here(FindRequest(query, ""))
                 request = encode(FindRequest(query, self._asked))
-                with suppress(AnswerLost, TimeoutError):
-                    async with asyncio.timeout(None if context.is_linked(member) else RELAYED_S):
-                        return await self._read(member, request)
+                with suppress(AnswerLost):  # a stream also ends with a link that the overlay replaces
+                    return await self._read(member, request)
                 return await self._read(member, request)
         return Reply(has_archive=False, silent=(name,))
 
@@ -193,7 +192,7 @@ class Search:
 
         async def known(member: NodeId) -> dict[str, tuple[int, int]]:
             with suppress(MeshError, ValueError):
-                found = await self._context.query(member, KNOWN, failed, timeout=RELAYED_S)
+                found = await self._context.query(member, KNOWN, failed, timeout=KNOWN_S)
                 return msgspec.convert(found, dict[str, tuple[int, int]])
             return {}
 

@@ -11,6 +11,7 @@ from mesh.core.extension import Context
 from mesh.extensions.blobs.wire import Answer, KeeperRequest, decode_answers, encode
 from mesh.extensions.storage.batcher import Batcher, Queue
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import resolve_if_pending
 
 PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (guess: a disk may be that slow)
 
@@ -25,12 +26,16 @@ class BlobBatcher(Batcher[KeeperRequest, Answer]):
     ) -> None:
         super().__init__(context, name, here, decode_answers)
         self._timer: asyncio.TimerHandle | None = None
+        self._too_slow: RequestTimeout | None = None  # the latest error of ``_fail_slow_members``
 
-    async def ask_all(self, members: Sequence[NodeId], request: KeeperRequest) -> dict[NodeId, Answer]:
-        """Return the answers of the members that answer."""
+    async def ask_all(
+        self, members: Sequence[NodeId], request: KeeperRequest, *, is_needed: bool = False
+    ) -> dict[NodeId, Answer]:
+        """Return the answers of the members that answer. With ``is_needed``, they are asked by ``ask_needed``."""
         raw = encode(request)
         answers: dict[NodeId, Answer] = {}
-        waiting = [(member, self.ask(member, request, raw)) for member in members]
+        ask = self.ask_needed if is_needed else self.ask
+        waiting = [(member, ask(member, request, raw)) for member in members]
         for _, answer in reversed(waiting):  # the last one was asked last: then most others have answered too
             if not answer.done():
                 await answer
@@ -38,6 +43,21 @@ class BlobBatcher(Batcher[KeeperRequest, Answer]):
             if isinstance(outcome := answer.result(), Answer):
                 answers[member] = outcome
         return answers
+
+    def ask_needed(self, member: NodeId, request: KeeperRequest, raw: bytes = b"") -> asyncio.Future[Outcome]:
+        """Like ``ask``, for a caller that cannot do without the answer.
+
+        At a relay, a request may wait behind the parts of other blobs. It is then awaited, however fast others answer.
+        """
+        answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+
+        def on_answer(outcome: Outcome) -> None:
+            # The request of a slow member stays in its queue, so its real outcome follows.
+            if outcome is not self._too_slow or self._context.is_linked(member):
+                resolve_if_pending(answer, outcome)
+
+        self.send(member, request, raw, on_answer)
+        return answer
 
     async def _work(self, member: NodeId, queue: Queue) -> None:
         if self._timer is None:
@@ -52,5 +72,6 @@ class BlobBatcher(Batcher[KeeperRequest, Answer]):
         for member, queue in self._queues.items():
             queue.since += now - due  # this node itself was stalled that long, which is not the member's fault
             if queue.since < min(self._answered, now - PATIENCE_S):
-                queue.fail(RequestTimeout(member, self._name, PATIENCE_S))
+                self._too_slow = RequestTimeout(member, self._name, PATIENCE_S)
+                queue.fail(self._too_slow)
         self._timer = loop.call_later(PATIENCE_S / 2, self._fail_slow_members) if self._queues else None

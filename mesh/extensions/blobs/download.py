@@ -30,6 +30,7 @@ class Download:
         self._size = header.seq
         self._copies = header.copies
         self._is_small = header.size <= SMALL_BYTES
+        self._part_bytes = header.size // max(1, header.seq - 1)  # on average
         self._ahead = AHEAD
         self._members: list[NodeId] = []
         self._pending: deque[asyncio.Future[Outcome]] = deque()  # from the first member, beginning with the next part
@@ -89,7 +90,7 @@ class Download:
         request = Read(self._id, after, is_single=True)
         if self._is_small:  # it hardly loads the link, so it need not wait behind large blobs
             return start_later(self._shard.batcher.ask_unqueued(member, request), "part of a blob")
-        return self._shard.reading.ask(member, request)
+        return self._shard.reading.ask(member, request, self._part_bytes)
 
     def _forget(self) -> None:
         while self._pending:

@@ -27,9 +27,9 @@ class Lookup:
     silent: list[NodeId]
 
     @classmethod
-    async def ask(cls, shard: Shard, id: str, members: Sequence[NodeId]) -> Lookup:
-        """Ask ``members`` for their headers."""
-        answers = await shard.batcher.ask_all(members, Read(id, -1))
+    async def ask(cls, shard: Shard, id: str, members: Sequence[NodeId], *, is_needed: bool = False) -> Lookup:
+        """Ask ``members`` for their headers. ``is_needed`` is that of ``ask_all``."""
+        answers = await shard.batcher.ask_all(members, Read(id, -1), is_needed=is_needed)
         return cls(answers, [each for each in members if each not in answers])
 
     @property
@@ -77,6 +77,8 @@ async def locate(shard: Shard, id: str) -> Header:
         if not is_complete(found.best):
             await shard.context.catch_up()  # a new node may not know the keepers yet
             found = await Lookup.ask(shard, id, placement.online)
+        if found.best is None and any(map(shard.context.is_congested, found.silent)):
+            found = await Lookup.ask(shard, id, placement.online, is_needed=True)
         if (best := found.best) is not None and is_complete(best):
             return replace(best, until_ms=found.until_ms(shard.context.now_ms()))
         if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put

@@ -23,6 +23,7 @@ from mesh.base.errors import HandlerFailed, MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.extensions.blobs.batcher import BlobBatcher
+from mesh.extensions.blobs.chunks import SMALL_BYTES
 from mesh.extensions.blobs.keeper import PAGE_BYTES_MAX, Keeper
 from mesh.extensions.blobs.log import (
     FIRST,
@@ -38,6 +39,7 @@ from mesh.extensions.blobs.log import (
 from mesh.extensions.blobs.placement import Placement
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.redundancy import Redundancy, Wanted
+from mesh.extensions.blobs.window import Windows
 from mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
@@ -92,6 +94,7 @@ class Repair:
         store: RecordStore,
         keeper: Keeper,
         batcher: BlobBatcher,
+        sending: Windows,
         placement: Placement,
         redundancy: Redundancy,
         before_move: Callable[[str], Awaitable[None]],
@@ -101,6 +104,7 @@ class Repair:
         self._store = store
         self._keeper = keeper
         self._batcher = batcher
+        self._sending = sending
         self._placement = placement
         self._redundancy = redundancy
         self._before_move = before_move  # gets the id of a surplus copy
@@ -114,7 +118,7 @@ class Repair:
 
     async def _push(self, id: str, member: NodeId) -> Outcome:
         """Make the copy of ``member`` at least as good as the one here."""
-        answer = await self._batcher.ask(member, Read(id, -1))
+        answer = await self._batcher.ask_needed(member, Read(id, -1))
         failures = 0
         sent = 0
         while isinstance(answer, Answer) and answer.code != FULL and failures < FAILURES_MAX:
@@ -131,9 +135,12 @@ class Repair:
                 return Outcome.HELD
             try:
                 page = await self._page(mine, theirs)
+                if page.lines and mine.size > SMALL_BYTES and not self._context.is_linked(member):
+                    answer = await self._relay_pages(member, page)
+                else:
+                    answer = await self._batcher.ask_needed(member, page)
             except StorageFault:
                 return Outcome.PENDING
-            answer = await self._batcher.ask(member, page)
             is_taken = isinstance(answer, Answer) and answer.code == DONE
             failures += not is_taken or page.after < sent
             sent = page.after + len(page.lines)
@@ -147,14 +154,38 @@ class Repair:
             return Outcome.REFUSED if answer.code == FULL else Outcome.PENDING
         return Outcome.REFUSED if isinstance(answer, HandlerFailed) else Outcome.SILENT
 
+    async def _relay_pages(self, member: NodeId, page: Extend) -> Answer | MeshError:
+        """Send ``page`` and those after it, each before the answer to the previous one, so that all hops are busy.
+
+        Returns the first answer that does not ask for more. Raises ``StorageFault``.
+        """
+        mine = page.header
+        in_flight = [self._sending.ask(member, page, _bytes_of(page))]
+        try:
+            while True:
+                after = page.after + len(page.lines)
+                if page.lines and after < mine.seq and await self._store.header(mine.id) == mine:
+                    page = await self._page_after(mine, after)
+                    in_flight.append(self._sending.ask(member, page, _bytes_of(page)))
+                answer = await in_flight.pop(0)
+                if not in_flight or not isinstance(answer, Answer) or answer.code != DONE or is_complete(answer.header):
+                    return answer
+                self._progress += 1
+        finally:
+            for pending in in_flight:
+                pending.cancel()
+
     async def _page(self, mine: Header, theirs: Header | None) -> Extend:
         """Return the page that a member with the copy ``theirs`` needs next. Raises ``StorageFault``."""
-        now = self._context.now_ms()
         after = 0
         if theirs is not None and is_complete(theirs) and is_complete(mine):
-            return renewal(theirs, mine, now)
+            return renewal(theirs, mine, self._context.now_ms())
         if theirs is not None and 0 < theirs.seq <= mine.seq and await self._chain(mine, theirs.seq) == theirs.chain:
             after = theirs.seq
+        return await self._page_after(mine, after)
+
+    async def _page_after(self, mine: Header, after: int) -> Extend:
+        now = self._context.now_ms()
         lines = await self._store.lines(mine, after, PAGE_BYTES_MAX - len(encode(mine)), mine.seq)
         return Extend(mine, after, await self._chain(mine, after), lines, now)
 
@@ -385,6 +416,10 @@ def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
     header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
     header.head = with_delete(theirs.head, mine)
     return Extend(header, theirs.seq, theirs.chain, [], now_ms)
+
+
+def _bytes_of(page: Extend) -> int:
+    return sum(len(line.body) for line in page.lines)
 
 
 def _copies(header: Header) -> int:

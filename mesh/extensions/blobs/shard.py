@@ -58,11 +58,11 @@ class Shard:
             on_tombstone=self._on_tombstone,
         )
         self.batcher = BlobBatcher(context, ASK, self._ask)
-        self.sending = Windows(self.batcher.ask_unqueued, SENDING)
-        self.reading = Windows(self.batcher.ask_unqueued, READING)
+        self.sending = Windows(self.batcher.ask_unqueued, SENDING, context.is_linked)
+        self.reading = Windows(self.batcher.ask_unqueued, READING, context.is_linked)
         self.keeper = Keeper(self.store, self._clock.now_ms)
         self.repair = Repair(
-            context, self.store, self.keeper, self.batcher, self.placement, self.redundancy, before_move
+            context, self.store, self.keeper, self.batcher, self.sending, self.placement, self.redundancy, before_move
         )
         context.serve(LIST, self._on_list)
         self.placement.on_change.add(self._members_changed.set)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -85,6 +85,7 @@ class Upload:
         self._stored: set[NodeId] = set()  # in this attempt, like the next two
         self._failed: list[NodeId] = []  # members that did not answer, or did not take a part
         self._is_fenced = False
+        self._needs_slow = False  # an attempt has stored no copy, so the next ones wait for keepers behind busy relays
         self.until_ms = self._times()[1]  # when the blob expires at the earliest, by this node's clock
 
     async def run(self) -> int:
@@ -103,12 +104,14 @@ class Upload:
                 return len(self._stored)
             if self._full and not self._failed:
                 raise BlobsFull(self._id, self._full)
+            self._needs_slow |= not self._stored and any(map(self._context.is_congested, self._failed))
             await (self._wait_for_other_upload() if self._is_fenced else asyncio.sleep(pause))
         raise KeepersUnreachable(self._id, self._failed)
 
     async def _look_up(self) -> Lookup:
         members = self._placement.holders(self._id, max(self._copies, COPIES)) + self._asked
-        return await Lookup.ask(self._shard, self._id, [each for each in self._placement.online if each in members])
+        online = [member for member in self._placement.online if member in members]
+        return await Lookup.ask(self._shard, self._id, online, is_needed=self._needs_slow)
 
     async def _attempt(self) -> None:
         found = await self._look_up()
@@ -154,8 +157,9 @@ class Upload:
     async def _renew(self, answers: Mapping[NodeId, Answer]) -> None:
         """Count the intact copies among these answers, once they have the epoch and the expiry of this put."""
         mine = self._header()
+        ask = self._shard.batcher.ask_needed if self._needs_slow else self._shard.batcher.ask
         asked = {
-            member: self._shard.batcher.ask(member, renewal(each.header, mine, mine.closed_ms))
+            member: ask(member, renewal(each.header, mine, mine.closed_ms))
             for member, each in answers.items()
             if each.header is not None and _is_sound(each) and member in self._placement.pool
         }
@@ -183,7 +187,7 @@ class Upload:
 
     async def _create(self, members: list[NodeId]) -> dict[NodeId, Answer]:
         request = Create(BLOB, self._id, self._copies, b"", self._head, self._size)
-        return await self._shard.batcher.ask_all(members, request)
+        return await self._shard.batcher.ask_all(members, request, is_needed=self._needs_slow)
 
     async def _bodies(self) -> AsyncGenerator[bytes, None]:
         """Yield the parts as they are stored."""
@@ -213,17 +217,20 @@ class Upload:
                         return
                     times = self._times() if is_last else (0, 0)
                     request = Append(self._id, self._epoch, seq, chain, [body], self._head, *times)
-                    in_flight.append(self._begin(targets, request))
+                    in_flight.append(self._begin(targets, request, len(body)))
                     chain = chained(chain, self._epoch, [body])[0].chain
             self._stored.update(await self._confirm(targets, in_flight, 0))
         finally:
             for part in in_flight:
                 part.withdraw()
 
-    def _begin(self, targets: list[NodeId], request: Append) -> _Part:
-        # Small blobs are cheaper in batches.
-        sender = self._shard.batcher if self._name.size <= SMALL_BYTES else self._shard.sending
-        return _Part(request, {member: sender.ask(member, request) for member in targets})
+    def _begin(self, targets: list[NodeId], request: Append, part_bytes: int) -> _Part:
+        ask: Callable[[NodeId, Append], asyncio.Future[Outcome]]
+        if self._name.size <= SMALL_BYTES:  # small blobs are cheaper in batches
+            ask = self._shard.batcher.ask
+        else:
+            ask = partial(self._shard.sending.ask, part_bytes=part_bytes)
+        return _Part(request, {member: ask(member, request) for member in targets})
 
     async def _confirm(self, targets: list[NodeId], in_flight: deque[_Part], parts_max: int) -> list[NodeId]:
         """Wait until at most ``parts_max`` parts are in flight. Returns the targets that have stored the others."""
@@ -253,7 +260,9 @@ class Upload:
             if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):
                 break
             await asyncio.sleep(pause)
-            answers |= await self._shard.batcher.ask_all(silent, request)
+            # Another copy of a part that is still in transit would only delay it.
+            is_needed = self._needs_slow or any(map(self._context.is_congested, silent))
+            answers |= await self._shard.batcher.ask_all(silent, request, is_needed=is_needed)
         return answers
 
     async def _wait_for_other_upload(self) -> None:

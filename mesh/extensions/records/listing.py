@@ -29,7 +29,6 @@ LIST_BYTES = 64 << 10  # size of headers in one message
 HEADER_BYTES = 256  # an estimate, without the head
 LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
 HEARTBEAT_S = 1.0  # a member that is still searching sends an empty page this often
-RELAYED_S = 2.0  # a relayed request without any page is sent again then, since a loss on its way is not reported
 AT_ONCE = 200  # copies that are compared with other keepers
 
 
@@ -128,13 +127,12 @@ class Listing:
         """Add the list of one member to ``received``. If that fails, the member is not among those ``heard``."""
         node = NodeId(member)
 
-        async def read(silence: asyncio.Timeout, first_page_s: float | None) -> None:
+        async def read(silence: asyncio.Timeout) -> None:
             pages = self._context.stream(node, LIST, encode(query))
-            async with aclosing(pages), asyncio.timeout(first_page_s) as first_page:
+            async with aclosing(pages):
                 async for raw in pages:
                     for header in decode_headers(raw):
                         received.add(member, header)
-                    first_page.reschedule(None)
                     silence.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
 
         with suppress(MeshError, TimeoutError):
@@ -144,10 +142,10 @@ class Listing:
                 if answer is not None and answer.has_old:
                     received.has_old = True
                 try:
-                    await read(silence, None if self._context.is_linked(node) else RELAYED_S)
-                except (AnswerLost, TimeoutError):
+                    await read(silence)
+                except AnswerLost:
                     # The member may be well: a stream also ends with a link that the overlay replaces.
-                    await read(silence, None)
+                    await read(silence)
             received.heard.add(member)
 
     async def _compare(self, header: Header, received: _Received) -> None:

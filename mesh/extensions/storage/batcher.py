@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
@@ -20,7 +19,9 @@ from mesh.transport.identity import NodeId
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
 WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a request fails with ``Busy`` at once
 ANSWERED_S = 10.0
-RELAYED_S = 1.5  # a relayed batch is sent again after this long, since a loss on its way is not reported
+RELAYED_S = 11.5  # the same without a link, which leaves time to find a path
+CONGESTED_S = 90.0  # the same while that path is congested; a full batch takes 16 s over two idle links of 256 kbit/s
+RECHECK_S = 3.0  # between looks at a congested path
 LINGER_S = 0.05  # how long a deferred request waits for another one to the same member
 TIMED_MAX = 1024  # members whose round trips are remembered
 LATER = 7  # the code of an answer that did not fit into the reply: its request is sent again
@@ -215,10 +216,28 @@ class Batcher(Generic[Q, A]):
             return [HandlerFailed(member, self._name, f"malformed storage response: {wrong}")] * len(requests)
 
     async def _request(self, member: NodeId, raw: bytes) -> Any:
-        if not self._context.is_linked(member):
-            with suppress(RequestTimeout):
-                return await self._context.request(member, self._name, raw, timeout=RELAYED_S)
-        return await self._context.request(member, self._name, raw, timeout=ANSWERED_S)
+        if self._context.is_linked(member):
+            return await self._context.request(member, self._name, raw, timeout=ANSWERED_S)
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            # Giving up on data that is still in transit would only put a second copy behind it.
+            nonlocal timer
+            if self._context.is_congested(member):
+                timer = loop.call_later(RECHECK_S, check)
+            else:
+                deadline.reschedule(loop.time())
+
+        timer = loop.call_later(RELAYED_S, check)
+        try:
+            async with asyncio.timeout(None) as deadline:
+                return await self._context.request(member, self._name, raw, timeout=CONGESTED_S)
+        except TimeoutError:
+            raise RequestTimeout(member, self._name, round(loop.time() - began, 1)) from None
+        finally:
+            timer.cancel()
 
 
 def encode_reply(answers: Sequence[Coded]) -> bytes:

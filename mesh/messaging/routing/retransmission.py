@@ -34,6 +34,8 @@ CALLS_TICKS = 8  # between polls about open requests, and at most between unansw
 SUSPECT_TICKS = 16  # without an answer, until the receiver is reported as silent (4 s)
 GIVE_UP_TICKS = 128  # without an answer, until its messages and requests are given up (32 s)
 BYTE_NS = SECOND // 50_000  # the time per byte after which a message is late (guess: two hops at 100 kB/s)
+CONGESTED_TICKS = 4  # a poll that takes this long has waited behind other data (1 s)
+QUEUED_POLLS = 4  # polls overtake queued messages, so a message may take as long as this many polls (guess)
 SEARCH_TICKS = 4  # how long messages wait for a path to be found, before they are flooded
 REPEATS_MAX = 10  # per message; the wait grows with each
 WINDOW_BYTES = 3 << 20  # in flight to one member at one priority, which is less than a relay's queue holds
@@ -84,6 +86,7 @@ class _Route(Struct):
     unasked_bytes: int = 0  # sent since the last poll
     ticks: int = 0  # since the last poll that listed the open requests
     silent_ticks: int = 0  # since the first unanswered poll
+    answer_ticks: int = 0  # the whole ticks that the last answer to a poll took
     search_ticks: int = 0  # left until the search for a path is given up
 
 
@@ -122,6 +125,11 @@ class Retransmission:
             return False
         used = route.under_way[lane, urgent]
         return not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2)
+
+    def is_congested(self, peer: NodeId) -> bool:
+        """Whether polls of ``peer`` are slow. They are not if only its handlers or its disk are."""
+        route = self._routes.get(peer)
+        return route is not None and max(route.silent_ticks, route.answer_ticks) >= CONGESTED_TICKS
 
     def find_path(self, peer: NodeId) -> None:
         """If no path is known, flood a poll, and close the windows until its answer shows one."""
@@ -298,6 +306,8 @@ class Retransmission:
         route = self._routes.get(peer)
         if route is None:
             return
+        if route.silent_ticks:
+            route.answer_ticks = route.silent_ticks - 1
         route.silent_ticks = 0
         route.search_ticks = 0
         arrived = {number % ATTEMPT: number // ATTEMPT for number in answer.arrived}  # which attempt, by first number
@@ -326,7 +336,9 @@ class Retransmission:
                 continue
             # The receiver may have handled a message that is older than its memory. A repeat could then run twice.
             is_forgotten = copy.first_ns < now - answer.memory_ms * MILLISECOND
-            is_late = now - copy.progress_ns >= (TICK_NS + ahead_bytes[copy.way] * BYTE_NS) * (copy.repeats + 1)
+            transit_ns = (TICK_NS + ahead_bytes[copy.way] * BYTE_NS) * (copy.repeats + 1)
+            queued_ns = QUEUED_POLLS * route.answer_ticks * TICK_NS
+            is_late = now - copy.progress_ns >= max(transit_ns, queued_ns)
             if not (is_late or copy.sent_ns < lost_before):
                 continue
             if is_forgotten or copy.expires or copy.repeats >= REPEATS_MAX:
