@@ -260,8 +260,9 @@ class Upload:
             if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):
                 break
             await asyncio.sleep(pause)
-            # Another copy of a part that is still in transit would only delay it.
-            is_needed = self._needs_slow or any(map(self._context.is_congested, silent))
+            # Another copy of a large part that is still in transit would only delay it.
+            is_in_transit = self._name.size > SMALL_BYTES and any(map(self._context.is_congested, silent))
+            is_needed = self._needs_slow or is_in_transit
             answers |= await self._shard.batcher.ask_all(silent, request, is_needed=is_needed)
         return answers
 
