@@ -52,8 +52,9 @@ class ExpectedBlob:
 class BlobWorkload:
     """The calls, the faults and the checks of one seed."""
 
-    def __init__(self, world: World[Any]) -> None:
+    def __init__(self, world: World[Any], transit_s: float = 0.0) -> None:
         self.world = world
+        self.transit_s = transit_s  # a copy's lifetime counts from its arrival, so slow links extend it
         self.rng = world.seed.stream("blobs")
         self.blobs: list[ExpectedBlob] = []
         self.has_wrong_clocks = False
@@ -202,7 +203,7 @@ class BlobWorkload:
         return blob.state == "stored" and self.world.now < blob.until - LATE_S / 2
 
     def _must_be_absent(self, blob: ExpectedBlob) -> bool:
-        is_over = blob.state == "stored" and self.world.now > blob.until + LATE_S
+        is_over = blob.state == "stored" and self.world.now > blob.until + LATE_S + self.transit_s
         return blob.state == "deleted" or (is_over and not self.has_jumped and not blob.may_outlast)
 
     def read(self) -> None:

@@ -88,9 +88,9 @@ def pry(world: World, node: SimNode) -> None:
 class Office:
     """Four members work in the namespace, and one of them is removed. ``spy`` and ``guest`` never have the right."""
 
-    def __init__(self, world: World, *, is_private: bool) -> None:
+    def __init__(self, world: World, *, is_private: bool, tap: Wiretap | None = None) -> None:
         self.world = world
-        self.tap = Wiretap(world)
+        self.tap = tap or Wiretap(world)
         self._rng = world.seed.stream("story")
         self.inside = [self._spawn(name) for name in ("ann", "ben", "cal", "dan")]
         self.outside = [self._spawn("spy"), self._spawn("guest", "reader")]
@@ -120,9 +120,11 @@ class Office:
 
     def _settle(self) -> None:
         nodes = [member for member in self.world.nodes if not self.inside[0].inside.trust.is_revoked(member.node.id)]
+        names = {member.name for member in self.world.nodes}
 
         def alive(node: SimNode) -> int:
-            return sum(member.state == "alive" for member in node.node.members()) if node.answers else 0
+            members = node.node.members() if node.answers else []
+            return sum(member.state == "alive" and member.name in names for member in members)
 
         self.world.run_until(lambda: all(alive(member) == len(nodes) for member in nodes), within=60.0)
 

@@ -87,7 +87,7 @@ def worker(name: str, **options: Any) -> Node:
         asyncio.get_running_loop().call_soon(END[0], name)
         await asyncio.sleep(1000.0)
 
-    node = Node(name, secret=SECRET, **options)
+    node = Node(name, secret=None if "invite" in options else SECRET, **options)
     node.add(agent)
     return node
 
