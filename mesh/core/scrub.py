@@ -155,7 +155,8 @@ class ScrubExtension(Extension):
             await self._ask_witnesses()
             self._damage.review()
             lacks_data = any(loss.is_open and losses.space_of(place) for place, loss in self._damage.losses.items())
-            if self._damage.is_repairing or (lacks_data and self._runtime.stack.logs.asked):
+            is_fetching = self._runtime.stack.logs.asked or self._runtime.spaces.fetches.sources()
+            if self._damage.is_repairing or (lacks_data and is_fetching):
                 active_at = clock()
             elif not lacks_data or not self._runtime.spaces.quorum.present() or clock() - active_at >= REPAIR_S:
                 return

@@ -208,3 +208,9 @@ SEEDS = [pytest.param(seed, marks=pytest.mark.soak if seed else pytest.mark.slow
 def test_a_scenario_holds_through_a_hub(seed: int, run: Callable[[World], Sites]) -> None:
     with World(seed) as world:
         run(world).check_topology()
+
+
+@pytest.mark.slow
+def test_a_check_waits_for_blocks_that_arrive_slowly() -> None:
+    """It reported lost records after five seconds, in the middle of their repair."""
+    test_a_scenario_holds_through_a_hub(3, tables)
