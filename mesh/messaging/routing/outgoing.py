@@ -13,7 +13,7 @@ from itertools import product
 
 from mesh.base.dispatch import Handler
 from mesh.base.errors import Closed, NotReached
-from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, LinkMessage, Reply, Request, Send, StreamItem
+from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, Fragment, LinkMessage, Reply, Request, Send, StreamItem
 from mesh.base.wire import decode, encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
@@ -21,7 +21,7 @@ from mesh.messaging.routing.link_losses import LinkLosses
 from mesh.messaging.routing.link_on_demand import LinkOnDemand
 from mesh.messaging.routing.loopback import Loopback
 from mesh.messaging.routing.ordering import Numbering
-from mesh.messaging.routing.relay import Relay, Repaired
+from mesh.messaging.routing.relay import Relay, Repaired, Tracked
 from mesh.messaging.routing.retransmission import Retransmission
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane
@@ -33,6 +33,9 @@ from mesh.transport.tasks import resolve_if_pending
 
 TAKEN_OVER_MAX = 256  # frames of a closed link that are relayed instead; encrypting them takes 20 ms
 FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at once it would hold up the probes (guess)
+TRACKED_BYTES_MIN = (
+    20 << 10
+)  # a smaller fragment crosses a slow hub in about the time after which it is requested again
 SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer; a stream or durable message needs only a few
 
 
@@ -124,10 +127,15 @@ class Outgoing:
         if isinstance(message, Request) and not self._is_closed:
             self.retransmission.watch(sender, message.number)
 
-    def _on_relayed(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, ttl_ns: int) -> None:
+    def _on_relayed(self, peer: NodeId, message: Tracked, lane: Lane, urgent: bool, number: int, ttl_ns: int) -> None:
         is_heartbeat = isinstance(message, StreamItem) and not message.seq
-        if not self._is_closed and not is_heartbeat:
+        if self._is_closed or is_heartbeat:
+            return
+        if not isinstance(message, Fragment):
             self.retransmission.keep(peer, message, lane, urgent, number, expires=bool(ttl_ns))
+        elif len(message.data) >= TRACKED_BYTES_MIN and self.retransmission.has_space(peer, lane, urgent):
+            # It is never repeated. The tunnel only has to know whether it is still on its way.
+            self.retransmission.keep(peer, message, lane, urgent, number, expires=True)
 
     def soon_fill(self) -> tuple[int, int]:
         """The most messages of ``send_soon`` that wait for one peer, and their limit."""

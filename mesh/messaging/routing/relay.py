@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from mesh.base.messages import (
     BOX_BYTES_MAX,
     Arrivals,
+    Fragment,
     LinkMessage,
     Relayed,
     Reply,
@@ -62,6 +63,8 @@ ATTEMPT = 1 << 56
 
 # The kinds of message that are retransmitted.
 Repaired: TypeAlias = Send | Request | Reply | StreamOpen | StreamItem
+# Those whose arrival the sender may ask about.
+Tracked: TypeAlias = Repaired | Fragment
 
 
 class Relay:
@@ -71,7 +74,7 @@ class Relay:
         self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, Link],
         is_member: Callable[[NodeId], bool], deliver: Callable[[NodeId, LinkMessage], object],
         expiry: ExpiryQueue, drop: Drops, run: int, incarnation_of: Callable[[NodeId], int],
-        on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None],
+        on_sent: Callable[[NodeId, Tracked, Lane, bool, int, int], None],
     ) -> None:  # fmt: skip
         self._env = env
         self._identity = identity
@@ -158,7 +161,7 @@ class Relay:
             to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms, run=run
         )
         is_sent = self._hand_on(sealed, encode(sealed), None)
-        if is_sent and repeat is None and isinstance(message, Repaired):
+        if is_sent and repeat is None and isinstance(message, Tracked):
             self._on_sent(to, message, lane, urgent, number, ttl_ns)
         return is_sent
 

@@ -22,9 +22,9 @@ from typing import Protocol, TypeAlias
 from msgspec import Struct, field
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Reply, Request, Send, StreamItem
+from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Fragment, Reply, Request, Send, StreamItem
 from mesh.messaging.content.drops import Drops
-from mesh.messaging.routing.relay import ATTEMPT, Relay, Repaired
+from mesh.messaging.routing.relay import ATTEMPT, Relay, Tracked
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.identity import NodeId
@@ -62,7 +62,7 @@ class OpenRequests(Protocol):
 class _Unconfirmed(Struct):
     """The copy of a relayed message, which is kept until the receiver confirms it."""
 
-    message: Repaired
+    message: Tracked
     way: tuple[Lane, bool]  # lane and urgency
     number: int  # of its first ``Relayed``
     expires: bool
@@ -147,7 +147,7 @@ class Retransmission:
             return 0
         return route.under_way[lane, urgent] * BYTE_NS // MILLISECOND
 
-    def keep(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, *, expires: bool) -> None:
+    def keep(self, peer: NodeId, message: Tracked, lane: Lane, urgent: bool, number: int, *, expires: bool) -> None:
         """Keep a copy of ``message``, which was relayed under ``number``. One that ``expires`` is never repeated."""
         now = self._env.mono()
         route = self._route(peer)
@@ -155,6 +155,8 @@ class Retransmission:
         if isinstance(message, Request):
             route.awaited.append(message.number)
         item = message.seq if isinstance(message, StreamItem) else 0
+        if isinstance(message, Fragment):
+            item = message.part
         call = number if isinstance(message, Send) else message.number
         key = (type(message), call, item)
         if key in route.copies or self._bytes + size > BYTES_MAX:
@@ -269,7 +271,7 @@ class Retransmission:
             self.served.give_up(peer, number)
         self._on_space(peer)
 
-    def _give_up(self, peer: NodeId, message: Repaired) -> None:
+    def _give_up(self, peer: NodeId, message: Tracked) -> None:
         if isinstance(message, Request):
             self.awaited.give_up(peer, message.number)
         elif isinstance(message, Reply):
@@ -355,5 +357,5 @@ class Retransmission:
         self._on_space(peer)
 
 
-def _size(message: Repaired) -> int:
-    return len(message.body) + COPY_EXTRA
+def _size(message: Tracked) -> int:
+    return len(message.data if isinstance(message, Fragment) else message.body) + COPY_EXTRA

@@ -1,7 +1,8 @@
 """Carries frames and snapshots to any member: over a link, or else in encrypted fragments over relays.
 
 Relays give no credit and may lose a fragment. So the sender limits its rate, the receiver limits its memory, and the
-protocols above ask again for what did not arrive.
+protocols above ask again for what did not arrive. On a slow path they also ask for what is still on its way, and that
+is not sent twice.
 """
 
 from __future__ import annotations
@@ -12,14 +13,16 @@ from functools import partial
 from mesh.base.dispatch import Handled
 from mesh.base.messages import FRAGMENT_BYTES, Fragment, LinkMessage
 from mesh.base.wire import encode
-from mesh.messaging.routing.outgoing import Outgoing
+from mesh.messaging.routing.outgoing import TRACKED_BYTES_MIN, Outgoing
 from mesh.transport.base import MILLISECOND, Env, Lane, Link, Timer
 from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import NodeId, fingerprint
 
 PERIOD_NS = 20 * MILLISECOND
 PERIOD_BYTES = 256 << 10  # relayed to one member in a period: 13 MB/s (guess)
 RECEIVED_BYTES_MAX = 16 << 20  # size of frames that wait to be verified; further ones are dropped, and fetched again
+LARGE_MAX = 1024  # large frames that are remembered after they were relayed; a forgotten one may be sent twice
+BEHIND_MAX = 1024  # likewise, members that have missed a frame
 UNFINISHED_MAX = 16  # frames of which fragments are missing; beyond that the oldest is dropped
 
 
@@ -41,6 +44,10 @@ class Tunnel:
         self._received = 0  # the bytes that were delivered, and are not processed yet
         # Fragments, by sender and number of the frame.
         self._unfinished: BoundedDict[tuple[NodeId, int], list[bytes]] = BoundedDict(UNFINISHED_MAX)
+        # The numbers of large frames that were relayed, by receiver and hash.
+        self._large: BoundedDict[tuple[NodeId, bytes], int] = BoundedDict(LARGE_MAX)
+        # The members that have missed a push, and were sent no requested frame since.
+        self._behind: BoundedDict[NodeId, None] = BoundedDict(BEHIND_MAX)
         self._is_closed = False
         self.handles: Handled = {Fragment: self._on_fragment}
 
@@ -72,7 +79,13 @@ class Tunnel:
 
     def push(self, peer: NodeId, raw: bytes) -> bool:
         """Send a new frame. Returns True only if a link has accepted it, so that it arrives unless the link closes."""
-        return self.send(peer, Lane.BROADCAST, raw) and peer in self._links
+        if peer in self._links:
+            return self.send(peer, Lane.BROADCAST, raw)
+        # A peer that has missed a frame requests all after it, so those would cross the relays twice.
+        is_wasted = peer in self._behind and len(raw) >= TRACKED_BYTES_MIN
+        if not is_wasted and not self.send(peer, Lane.BROADCAST, raw):
+            self._behind[peer] = None
+        return False
 
     def send(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
         """Send a frame now. Returns False if there is no space or no route yet."""
@@ -85,7 +98,23 @@ class Tunnel:
         if self._sent.setdefault(peer, 0) >= PERIOD_BYTES or self._out.link_soon(peer) is not None:
             return False
         self._sent[peer] += len(raw)
-        return self._relay(peer, lane, raw)
+        if lane is Lane.SYNC:
+            self._behind.pop(peer, None)
+        if len(raw) < TRACKED_BYTES_MIN:
+            return self._relay(peer, lane, raw)
+        return self._relay_once(peer, lane, raw)
+
+    def _relay_once(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
+        """Relay a frame, unless an earlier copy has neither arrived nor been lost."""
+        key = (peer, fingerprint(raw))
+        number = self._large.get(key, 0)
+        parts = range(len(raw) // FRAGMENT_BYTES + 1)
+        if any(self._out.retransmission.is_under_way(peer, Fragment, number, part) for part in parts):
+            return True
+        is_sent = self._relay(peer, lane, raw)
+        if is_sent:
+            self._large.set_newest(key, self._number)
+        return is_sent
 
     def _relay(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
         self._number += 1

@@ -10,6 +10,11 @@ from random import Random
 import pytest
 
 from mesh import NodeConfig, StateConfig
+from mesh.extensions.folders.extension import FoldersExtension
+from mesh.extensions.folders.pull import pull
+from mesh.extensions.folders.push import Push
+from mesh.extensions.folders.source import scan
+from sim.extensions.folders.scenarios.folders import read_files, write_files
 from sim.scenarios.storage import Scan
 from sim.world import World
 from tests.sim.hub.sites import BYTES_PER_S, Sites
@@ -100,6 +105,65 @@ def test_a_new_site_gets_a_table_that_the_hub_has_compacted(sites, config, newco
             wait(sites, lambda: len(tables[0]) == len(scans))
     wait(sites, lambda: all(len(table) == len(scans) for table in tables))
     assert all(dict(table.items()) == scans for table in tables)
+
+
+@pytest.mark.parametrize("call", ["get", "put", "delete"])
+def test_a_small_call_succeeds_behind_a_transfer(sites, call) -> None:
+    (office,) = sites.spawn(["office"])
+    (shop,) = sites.spawn(["shop"], keeper=False)
+    sites.meet()
+    large, small = sites.run_in(office, for_all(office.node.blobs.put, [*files(1), b"small"]))
+    transfer = sites.start_in(shop, shop.node.blobs.get(large))
+    sites.run_for(12.0)
+    assert sites.run_in(shop, getattr(shop.node.blobs, call)(b"new" if call == "put" else small))
+    sites.run_until(transfer.done, within=2 * LINK_S)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [3, 15])
+@pytest.mark.parametrize("is_new", [False, True], ids=["write", "first fetch"])
+def test_large_writes_to_a_private_space_are_sent_once(sites, count, is_new) -> None:
+    def scans(node):
+        return node.node.namespace("hr").space("staff").table("scans", Scan)
+
+    (office,) = sites.spawn(["office"], role="admin", config=NEVER_COMPACTS)
+    sites.make_private("hr", at=office)
+    (shop,) = sites.spawn(["shop"], role="admin")
+    sites.run_for(3.0)
+    scans(office), scans(shop)
+    sites.run_for(3.0)
+    if is_new:
+        shop.stop()
+    with at_the_speed_of_the_link(sites):
+        records = [*enumerate(files(300))]
+        for batch in range(count):
+            scans(office).update({str(number): Scan(data) for number, data in records[batch::count]})
+            sites.run_for(0.1)
+        if is_new:
+            shop.restart()
+        wait(sites, lambda: len(scans(shop)) == len(records))
+        scans(office).add(Scan(b"behind any repeats"))
+        wait(sites, lambda: len(scans(shop)) > len(records))
+
+
+@pytest.mark.slow
+@any_count
+def test_a_folder_is_pulled(sites, count, tmp_path) -> None:
+    async def finish(steps) -> None:
+        async for _ in steps:
+            pass
+
+    (office,) = sites.spawn(["office"])
+    (shop,) = sites.spawn(["shop"], keeper=False, profile="quiet")
+    sites.meet()
+    source = tmp_path / "source"
+    write_files(source, {str(number): data for number, data in enumerate(files(count))})
+    push = Push(FoldersExtension.of(office.node), "site", source, scan(source).entries, copies=1)
+    sites.run_in(office, finish(push.run()))
+    sites.run_for(2.0)
+    with at_the_speed_of_the_link(sites):
+        sites.run_in(shop, finish(pull(FoldersExtension.of(shop.node), "site", tmp_path / "target")))
+    assert read_files(tmp_path / "target") == read_files(source)
 
 
 def test_a_member_that_freezes_during_a_transfer_is_declared_down(sites) -> None:
