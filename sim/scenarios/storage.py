@@ -152,7 +152,7 @@ def _join_slowly(world: World, archive: Archive) -> None:
                 archive.put(others[0], rng.sample(sorted(archive.expected), 5))
 
 
-def _damage_blocks(world: World, archive: Archive) -> None:
+def damage_blocks(world: World, archive: Archive) -> None:
     """Some blocks of one member are damaged, and the others continue to write. A check repairs it."""
     rng = archive.rng
     victim, writer = rng.sample(world.nodes, 2)
@@ -165,7 +165,7 @@ def _damage_blocks(world: World, archive: Archive) -> None:
     assert not lost, f"{victim.name} was not repaired: {lost}"
 
 
-def _boot_with_wrong_clocks(world: World, archive: Archive) -> None:
+def boot_with_wrong_clocks(world: World, archive: Archive) -> None:
     """A member boots in 1970 or years ahead, adds records, and is corrected."""
     rng = archive.rng
     member = rng.choice(world.nodes)
@@ -184,7 +184,7 @@ def weak_devices(world: World) -> None:
     """A large table meets full disks, damaged blocks, slow links that are reset, wrong clocks and power cuts. After
     each of them, all members have exactly the acknowledged records."""
     archive = Archive(world)
-    troubles = [_fill_the_disk, _join_slowly, _damage_blocks, _boot_with_wrong_clocks]
+    troubles = [_fill_the_disk, _join_slowly, damage_blocks, boot_with_wrong_clocks]
     archive.rng.shuffle(troubles)
     for trouble in troubles:
         archive.refill(world.nodes[0])

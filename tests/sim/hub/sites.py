@@ -39,7 +39,7 @@ class Sites:
         self._options = {"discovery": False, **options}
         self._rng = world.seed.stream("sites")
         self._separation = world.partition(*layout)
-        world._rule(Nat(self.names)).asked = False  # the hub dials only after it has lost a link
+        world.network.add(Nat(self.names))
         self._bandwidth = world.bandwidth(BYTES_PER_S, between=("hub", slow or self.names))
         world.latency(0.01, least=0.03, between=("hub", slow or self.names))
         (self.hub,) = world.spawn(names=["hub"], invite=world.invite("hub", "reader"), **self._options)

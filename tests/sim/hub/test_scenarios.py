@@ -52,7 +52,7 @@ def tables(world: World) -> Sites:
         archive.add(working[0])
         world.run_for(archive.rng.uniform(0.0, 8.0))
     archive.await_everywhere()
-    archive.rng.choice((storage._damage_blocks, storage._boot_with_wrong_clocks))(sites, archive)
+    archive.rng.choice((storage.damage_blocks, storage.boot_with_wrong_clocks))(sites, archive)
     archive.await_everywhere()
     world.run_until(converged, within=60.0)
     return sites
@@ -63,18 +63,18 @@ def private_spaces(world: World) -> Sites:
     tap = Wiretap(world)
     sites: Any = Sites(world, [[*names[:2], "spy"], [*names[2:], "guest"]])
     office = Office(sites, is_private=True, tap=tap)
-    office._listen(sites.hub)
+    office.listen(sites.hub)
     office.outside.append(sites.hub)
     office.round(0)
 
     def on_start(node: SimNode) -> None:
         if node in office.inside:
-            office._add_agent(node)
+            office.add_agent(node)
         else:
-            office._listen(node)
+            office.listen(node)
 
     for number, (member, *_) in enumerate(sites.shifts(on_start), 1):
-        world.run_in(member, office._work(member.node, number))
+        world.run_in(member, office.work(member.node, number))
         world.run_for(2.0)
     office.check_work()
     assert office.tasks and office.blobs
@@ -142,7 +142,7 @@ def folders(world: World) -> Sites:
         workload.calm()
         workload.settle()
         for working in sites.shifts(workload.follow):
-            workload._finish(workload.push(working[0]))
+            workload.finish(workload.push(working[0]))
         workload.settle()
         workload.edit()
         workload.rng.choice((workload.overlap, workload.kill, workload.partition))()

@@ -107,7 +107,7 @@ class FolderWorkload:
 
         return self.world.start_in(node, run())
 
-    def _finish(self, *pushes: asyncio.Task[None]) -> None:
+    def finish(self, *pushes: asyncio.Task[None]) -> None:
         self.world.run_until(lambda: all(push.done() for push in pushes), within=600.0)
         for push in pushes:
             push.result()
@@ -127,14 +127,14 @@ class FolderWorkload:
     # -- rounds ------------------------------------------------------------------------------------------------------
 
     def calm(self, node: SimNode[Any] | None = None) -> None:
-        self._finish(self.push(node or self.rng.choice(self.world.nodes)))
+        self.finish(self.push(node or self.rng.choice(self.world.nodes)))
         if self.attempts[-1].ended == inf:
             raise Violated("a push failed in a healthy mesh")
 
     def overlap(self) -> None:
         first = self.push(self.rng.choice(self.world.nodes))
         self._pause()
-        self._finish(first, self.push(self.rng.choice(self.world.nodes)))
+        self.finish(first, self.push(self.rng.choice(self.world.nodes)))
 
     def kill(self) -> None:
         """A node dies during a push or a pull, and may miss a further push."""
@@ -153,9 +153,9 @@ class FolderWorkload:
         self.world.sometimes(is_mixed, "a follower was killed between two versions")
         self._check_files()
         if victim is not pusher:
-            self._finish(push)
+            self.finish(push)
         if self.rng.random() < 0.5:
-            self._finish(self.push(self.rng.choice([node for node in self.world.nodes if node is not victim])))
+            self.finish(self.push(self.rng.choice([node for node in self.world.nodes if node is not victim])))
         victim.restart()
         self.follow(victim)
 
@@ -167,10 +167,10 @@ class FolderWorkload:
         self._pause()
         with self.world.partition(nodes[:size], nodes[size:]):
             self.world.run_for(self.rng.choice((2.0, 30.0)))
-            self._finish(self.push(nodes[0]))
+            self.finish(self.push(nodes[0]))
             last = self.push(nodes[-1])
             self.world.run_for(self.rng.choice((0.1, 30.0)))
-        self._finish(first, last)
+        self.finish(first, last)
 
     # -- checks ------------------------------------------------------------------------------------------------------
 

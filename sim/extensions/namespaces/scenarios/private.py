@@ -103,16 +103,16 @@ class Office:
         sign(world, self.inside[0], *statements)
         world.run_for(1.0)
         for member in self.inside:
-            self._add_agent(member)
+            self.add_agent(member)
         for member in self.outside:
-            self._listen(member)
+            self.listen(member)
         self.inside[0].node.namespace(NAMESPACE).quota(QUOTA).grant(100)
         world.run_until(lambda: all(len(member.node.agents()) == 4 for member in self.inside))
 
     def _spawn(self, name: str, role: Any = "writer") -> SimNode:
         return self.world.spawn(names=[name], invite=self.world.invite(name, role))[0]
 
-    def _add_agent(self, node: SimNode) -> None:
+    def add_agent(self, node: SimNode) -> None:
         async def add() -> None:
             node.node.add(clerk())
 
@@ -128,7 +128,7 @@ class Office:
 
         self.world.run_until(lambda: all(alive(member) == len(nodes) for member in nodes), within=60.0)
 
-    def _listen(self, node: SimNode) -> None:
+    def listen(self, node: SimNode) -> None:
         async def read() -> None:
             async with node.node.subscribe("**") as messages:
                 async for message in messages:
@@ -137,7 +137,7 @@ class Office:
         pry(self.world, node)
         self.world.start_in(node, read())
 
-    async def _work(self, node: Node, number: int) -> None:
+    async def work(self, node: Node, number: int) -> None:
         team = node.namespace(NAMESPACE)
         team.space(SPACE).register(mark("key", number)).set(mark("value", number))
         await team.publish(mark("topic", number), mark("message", number))
@@ -191,7 +191,7 @@ class Office:
             case _:
                 victim.stop()
         world.run_for(rng.choice([0.01, 6.0]))
-        world.run_in(worker, self._work(worker.node, number))
+        world.run_in(worker, self.work(worker.node, number))
         world.run_for(rng.choice([2.0, 8.0]))
         if fault is None:
             victim.restart()
@@ -199,7 +199,7 @@ class Office:
             fault.remove()
         self._settle()
         if kind in ("kill", "stop"):
-            self._add_agent(victim)
+            self.add_agent(victim)
         world.run_for(3.0)
         for member in self.outside:
             world.run_in(member, self._ask_for_all(member.node))
@@ -209,7 +209,7 @@ class Office:
         world = self.world
         removed = self.inside.pop()
         self.check_work()
-        self._listen(removed)
+        self.listen(removed)
         if self._rng.random() < 0.7:
             withdraw(world, self.inside[0], removed.name)
         else:
