@@ -175,3 +175,18 @@ def test_a_member_that_freezes_during_a_transfer_is_declared_down(sites) -> None
     with shop.pause():
         sites.run_until(lambda: any(member.state == "down" for member in office.node.members()), within=6.0)
         sites.run_until(put.done, within=2.0)
+
+
+@any_count
+def test_blobs_that_were_put_offline_are_confirmed(sites, count) -> None:
+    (office,) = sites.spawn(["office"])
+    (shop,) = sites.spawn(["shop"], keeper=False)
+    sites.meet()
+    office.stop()
+    sites.run_for(5.0)
+    refs = sites.run_in(shop, for_all(shop.node.blobs.put, files(count)))
+    office.restart()
+    with at_the_speed_of_the_link(sites):
+        sites.run_in(shop, shop.node.blobs.confirm(timeout=2 * LINK_S))
+    shop.kill()
+    assert sites.run_in(office, for_all(office.node.blobs.get, refs)) == files(count)
