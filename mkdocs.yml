@@ -130,7 +130,8 @@ nav:
       - Consensus on etcd: etcd.md
       - Adapters: adapters.md
   - Concepts:
-      - Joining, NAT and proxies: joining.md
+      - Joining: joining.md
+      - Several sites with a hub: sites.md
       - Consistency and private records: consistency.md
       - Undoing a task: sagas.md
       - Replay: replay.md
