@@ -27,7 +27,7 @@ from mesh.extensions.blobs.confirmation import Confirmation
 from mesh.extensions.blobs.download import Download
 from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
-from mesh.extensions.blobs.lookup import Lookup, locate
+from mesh.extensions.blobs.lookup import Lookup, list_names, locate
 from mesh.extensions.blobs.names import DELETED, LIST
 from mesh.extensions.blobs.redundancy import Wanted
 from mesh.extensions.blobs.rights import WRITE_BLOBS
@@ -207,6 +207,8 @@ class Blobs:
         if not holders:
             if unreached and not found.headers:
                 raise KeepersUnreachable(id, unreached)
+            if not found.headers:
+                self._warn_of_stopped_keepers(id)
             shard.redundancy.forget([id])
             await self._cache.discard(id)
             return False
@@ -230,6 +232,20 @@ class Blobs:
         others = [peer.id for peer in self._context.peers.values() if peer.is_present and peer.id != self._context.id]
         await asyncio.gather(self._cache.discard(id), *(self._report_delete(member, id) for member in others))
         return True
+
+    def _warn_of_stopped_keepers(self, id: str) -> None:
+        """A keeper that has stopped while it was alone still has its blobs, and looks like one that has handed over.
+
+        An error would break each program that deletes an expired blob while some member is switched off.
+        """
+        stopped = sorted(self._shard.redundancy.keepers().difference(self._shard.placement.online))
+        if stopped:
+            log.warning(
+                "nothing was deleted, since no online member stores %s. It may be on %s: delete it again when that "
+                "is online, or retire a member that will not return",
+                id,
+                list_names(self._context, stopped),
+            )
 
     async def _report_delete(self, member: NodeId, id: str) -> None:
         """Invalidate the cache of ``member``, which would otherwise serve the blob while no keeper is reachable."""

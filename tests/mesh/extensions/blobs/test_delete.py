@@ -259,3 +259,20 @@ def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, mon
     away.restart()
     world.run_for(5.0)
     assert not holders(world.nodes, DATA)
+
+
+def test_a_delete_that_finds_nothing_names_the_stopped_keeper_that_may_have_it(world: World, caplog) -> None:
+    shop, office = world.spawn(names=["shop", "office"])
+    world.spawn(names=["hub"], keeper=False)
+    world.run_for(5)
+    office.stop()
+    ref = world.run_in(shop, shop.node.blobs.put(DATA))
+    shop.stop()
+    office.restart()
+    world.run_for(10)
+    assert not world.run_in(office, office.node.blobs.delete(ref))
+    assert f"no online member stores {ref}. It may be on shop" in caplog.text
+
+    shop.restart()
+    world.run_for(10)
+    assert world.run_in(office, office.node.blobs.delete(ref))
