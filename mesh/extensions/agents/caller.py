@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Gene
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
+from itertools import count
 from math import inf
 from typing import Any, Generic, Protocol
 
@@ -164,6 +165,7 @@ class Caller:
         self._rng, self._clock = context.rng("agents"), context.clock
         self.balancer = LoadBalancer[Key](context.config.score_weights)
         self.job_progress = JobProgress()
+        self.job_numbers = count(1)
         self.jobs: set[Callable[[Key], bool]] = set()  # for each job: whether it can spare a slot of a provider
         self._breakers = Breakers[Key](PAUSE_UNIT_S)
         self._transfers, self._spans = Transfers(context), context.spans

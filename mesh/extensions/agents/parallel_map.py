@@ -83,6 +83,7 @@ class _Batch:
         return replace(
             ask,
             is_in_job=True,
+            job=self.job_calls.number,
             is_starved=self.job_calls.is_starved(self, self.asked_at),
             may_yield=self.job_calls.may_yield(self),
             # A task would store it with the error, and gateways would show it to their callers.
@@ -141,7 +142,7 @@ class ParallelMap:
         self._starts = range(0, len(items), self._size)  # offsets of the batches that were never taken
         self._returned: deque[_Batch] = deque()  # these are taken first
         self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
-        self._calls = JobCalls()
+        self._calls = JobCalls(next(caller.job_numbers))
         self._results: dict[int, Any] = {}  # by the index of the item
         self._versions: defaultdict[str, Counter[NodeId]] = defaultdict(Counter)  # counts the results
         self._slots = 1

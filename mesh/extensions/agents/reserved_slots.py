@@ -18,10 +18,12 @@ class JobCalls:
     """The caller's side: the calls of one job that are under way.
 
     A provider does not confirm that a call has begun. If each call relied on the others, all could be refused together.
-    So one of them insists on its slot, unless another is known to be running.
+    So one of them insists on its slot, unless another is known to be running. A provider overrules that if it runs
+    another call with the job's ``number``.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, number: int) -> None:
+        self.number = number
         self._asked_at: dict[Hashable, float] = {}  # the oldest first
         self._insisting: Hashable | None = None
         self._served_at: float | None = None  # when a call last ran, or else when the first was sent

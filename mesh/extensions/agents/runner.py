@@ -80,6 +80,7 @@ class Runner:
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
         self._job_calls = 0  # calls that have ended: see ``job_progress``
+        self._running_jobs: Counter[tuple[NodeId, int]] = Counter()  # calls in progress, by sender and ``Ask.job``
         self.rate_limits = RateLimits(self.offer_slots)
         self._reservations = Reservations()
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
@@ -176,9 +177,10 @@ class Runner:
             return reason
         if self._reservations and (reserved := self._reservations.current(self._clock())):
             ask = _flags(request)
-            if ask.is_starved:
+            has_slot = (request.sender, ask.job) in self._running_jobs
+            if ask.is_starved and not has_slot:
                 self._reservations.remove(function.name)
-            elif ask.may_yield and any(self._takes_last_slot(function, name) for name in reserved):
+            elif (ask.may_yield or has_slot) and any(self._takes_last_slot(function, name) for name in reserved):
                 return f"the agent {self.agent.name!r} has reserved its last slot for another caller"
         return None
 
@@ -237,6 +239,8 @@ class Runner:
             except ArgumentsRefused as wrong:
                 error = wrong
                 return Declined(self._invalid(wrong))
+            if ask.job:
+                self._running_jobs[request.sender, ask.job] += 1
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             if self._guard is not None:
                 self._require_inside(self.agent.namespace, request.sender)
@@ -263,6 +267,8 @@ class Runner:
             metrics.record(self._clock() - began, has_failed)
             if ask is not None and ask.is_in_job and not isinstance(error, NotRun) and pause_s is None:
                 self._job_calls += 1
+            if ask is not None and ask.job:
+                self._end_job_call((request.sender, ask.job))
             if self._on_answered:
                 self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame
@@ -358,6 +364,11 @@ class Runner:
         HOLDER.set(None)  # a task on this node may be the caller
         CURRENT_TRY.set(None)
         self.occupy(function.name)
+
+    def _end_job_call(self, job: tuple[NodeId, int]) -> None:
+        self._running_jobs[job] -= 1
+        if not self._running_jobs[job]:
+            del self._running_jobs[job]
 
     def _end(self, function: Function) -> None:
         self.release(function.name)

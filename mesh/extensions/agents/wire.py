@@ -44,6 +44,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     is_starved: bool = False  # for this and the next, see ``reserved_slots``
     may_yield: bool = False
     wants_traceback: bool = False
+    job: int = 0  # distinguishes the jobs of the sender; 0 from 0.6
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):

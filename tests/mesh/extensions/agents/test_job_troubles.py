@@ -133,7 +133,7 @@ def test_a_malformed_hint_is_an_ordinary_failure_and_frames_stay_text(world: Wor
 @pytest.mark.parametrize("is_step", [False, True])
 @pytest.mark.parametrize("is_same_node", [False, True])
 @pytest.mark.parametrize("limited", ["function", "agent", "agent with two functions"])
-@pytest.mark.parametrize(("workers", "slots", "item_s"), [(1, 2, 0.3), (2, 1, 5), (2, 3, 2)])
+@pytest.mark.parametrize(("workers", "slots", "item_s"), [(1, 2, 0.3), (1, 2, 5), (1, 4, 5), (2, 1, 5), (2, 3, 2)])
 def test_small_work_gets_a_slot_beside_a_large_job(
     world: World, workers: int, slots: int, item_s: float, limited: str, is_same_node: bool, is_step: bool
 ) -> None:
