@@ -126,15 +126,25 @@ class _Attempts:
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
     rounds: int = 0  # rounds in which all providers were full
     waited_s: float = 0.0  # the pauses between those rounds
+    # It waits for a reserved slot or the end of a rate limit. Either may come just before the deadline.
+    needs_full_timeout: bool = False
+    extra_s: float = 0.0  # the part of the wait that does not count for the timeout of a request
 
     @property
     def is_starved_step(self) -> bool:
         return self.step_try is not None and self.waited_s >= STARVED_S
 
-    def refused(self, key: Key, reason: str, pause_s: float | None = None) -> None:
+    def refused(self, key: Key, reason: str) -> None:
         self.full.add(key)
         self.refusals.append(reason)
-        if pause_s is not None:
+
+    def on_full(self, key: Key, answer: Answer) -> None:
+        """Record a refusal that the provider has sent."""
+        self.refused(key, str(answer.value))
+        if answer.is_reserved:
+            self.needs_full_timeout = True
+        if (pause_s := answer.rate_limit_s) is not None:
+            self.needs_full_timeout = True
             self.rate_limits_s += (pause_s,)
             if self.assignment is not None:
                 self.assignment.on_rate_limit(pause_s)
@@ -213,7 +223,7 @@ class Caller:
             offer = self._choose(selector, tries) or await self._wait_for_slot(selector, tries)
             tries.allow_withdrawal()
             node, entry, capability = offer
-            left = None if deadline is None else max(0.001, deadline - self._clock())
+            left = None if deadline is None else max(0.001, deadline + tries.extra_s - self._clock())
             started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
                 name = handler_name(entry.namespace, entry.name, capability.name)
@@ -236,7 +246,7 @@ class Caller:
                 self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
                     self.job_progress.on_refused(key_of(offer), answer.job_calls, asyncio.get_running_loop().time())
-                    tries.refused(key_of(offer), str(answer.value), answer.rate_limit_s)
+                    tries.on_full(key_of(offer), answer)
                     continue
                 return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
             finally:
@@ -270,6 +280,9 @@ class Caller:
                 tries.waits_until = -inf
             tries.begin_round()
             if offer := self._choose(selector, tries):
+                if tries.needs_full_timeout and tries.step_try is not None:
+                    tries.extra_s = tries.waited_s
+                    tries.step_try.restart(asyncio.get_running_loop().time())
                 return offer
         if tries.step_try is not None and tries.rounds:
             tries.step_try.renew(asyncio.get_running_loop().time())
@@ -632,7 +645,7 @@ class Answers(Generic[Result]):
             return
         if answer.code == FULL:
             self._release(answer)
-            tries.refused(key_of(self._offer), str(answer.value), answer.rate_limit_s)
+            tries.on_full(key_of(self._offer), answer)
             return
         caller._value(self._offer, self._selector, answer)
         self._answer = answer

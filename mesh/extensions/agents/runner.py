@@ -202,7 +202,11 @@ class Runner:
     def _refused(self, function: Function, reason: str) -> list[Any]:
         """Return the response to a call that is refused."""
         left_s = self.rate_limits.left_s(function.name) or None
-        return as_body(Answer(FULL, reason, self.running, job_calls=self._job_calls, rate_limit_s=left_s))
+        is_reserved = bool(self._running_jobs) and function.name in self._reservations.current(self._clock())
+        answer = Answer(
+            FULL, reason, self.running, job_calls=self._job_calls, rate_limit_s=left_s, is_reserved=is_reserved
+        )
+        return as_body(answer)
 
     def _pause_after(self, function: Function, ask: Ask | None, error: BaseException) -> float | None:
         """Pause ``function`` if ``error`` reports a rate limit, and return for how long."""

@@ -37,7 +37,8 @@ class CurrentTry:
     on_provider_wait: Callable[[float], None]  # receives the length of each pause before it begins
     # Called before each request and after each pause of a call that has run nowhere. It may raise, to end that call.
     on_all_refused: Callable[[], None] | None = None
-    renewed: float | None = None
+    renewed: float | None = None  # when the timeout last began again
+    has_waited_in_vain: bool = False
 
     @property
     def deadline(self) -> float:
@@ -46,10 +47,17 @@ class CurrentTry:
 
     def renew(self, now: float) -> None:
         """Restart the timeout after a call has waited without success. This works only once, so the try still ends."""
-        if self.renewed is None:
+        if not self.has_waited_in_vain:
+            self.has_waited_in_vain = True
             self.renewed = now
         if self.enclosing is not None:
             self.enclosing.renew(now)
+
+    def restart(self, now: float) -> None:
+        """Restart the timeout for a waiting call that may begin now. Waits end at ``deadline``, which bounds this."""
+        self.renewed = now
+        if self.enclosing is not None:
+            self.enclosing.restart(now)
 
 
 CURRENT_TRY: ContextVar[CurrentTry | None] = ContextVar("gossamer.current_try", default=None)

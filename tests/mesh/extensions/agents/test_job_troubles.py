@@ -10,7 +10,16 @@ from random import Random
 
 import pytest
 
-from gossamer import Agent, Fatal, HandlerFailed, ProvidersBusy, RetryAfter, TaskContext, UnexpectedResult
+from gossamer import (
+    Agent,
+    Fatal,
+    HandlerFailed,
+    ProvidersBusy,
+    RequestTimeout,
+    RetryAfter,
+    TaskContext,
+    UnexpectedResult,
+)
 from gossamer.sim import World
 from mesh.base.retry_hints import is_fatal, rate_limit_s
 from mesh.messaging.content.failures import failure
@@ -163,6 +172,53 @@ def test_small_work_gets_a_slot_beside_a_large_job(
         assert await large == items
 
     world.run(both(), within=33 + item_s)  # so the large job gets the slot back
+
+
+@pytest.mark.parametrize("step_s", [None, 31])
+@pytest.mark.parametrize(
+    ("obstacle", "free_s", "work_s", "outcome", "ends_s"),
+    [
+        ("job", 27, 20, "done", 47),
+        ("pause", 27, 20, "done", 47),
+        ("job", 27, 99, "RequestTimeout", 57),
+        ("job", 40, 20, "ProvidersBusy", 30),
+        ("pause", 40, 20, "ProvidersBusy", 30),
+        ("calls", 27, 20, "RequestTimeout", 30),
+    ],
+)
+def test_a_call_has_its_whole_timeout_after_a_reservation_or_pause(
+    world: World, obstacle: str, free_s: int, work_s: int, outcome: str, ends_s: int, step_s: int | None
+) -> None:
+    async def work(seconds: int) -> str:
+        if obstacle == "pause" and seconds == free_s:
+            raise RetryAfter(seconds, shared=True)
+        return await asyncio.sleep(seconds, "done")
+
+    boss = Agent("boss")
+
+    @boss.task("order")
+    async def order(ctx: TaskContext) -> str:
+        try:
+            return await ctx.options(timeout=step_s).once("call", boss.node.call, "work", work_s)
+        except (ProvidersBusy, RequestTimeout) as error:
+            return type(error).__name__
+
+    async def obstruct() -> None:
+        if obstacle == "job":
+            await desk.call_each("work", [free_s] * 6, timeout=None)
+        else:
+            await asyncio.gather(*(desk.call("work", free_s) for _ in range(2)), return_exceptions=True)
+
+    async def both() -> None:
+        others = asyncio.create_task(obstruct())
+        await asyncio.sleep(0.1)
+        began = world.now
+        assert await (await desk.submit("order")).result() == outcome
+        assert world.now - began == pytest.approx(ends_s, abs=1.5)
+        await others
+
+    desk = start(world, boss, offering(work, max_concurrency=2))
+    world.run(both(), within=200)
 
 
 @pytest.mark.parametrize("seed", range(6))
