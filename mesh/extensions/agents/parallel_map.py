@@ -20,6 +20,7 @@ from mesh.base.errors import AnswerLost, RequestTimeout
 from mesh.base.loggers import escaping_logger
 from mesh.base.retry_hints import LATE, NO_MODULE, hint_of, rate_limit_s
 from mesh.core.extension import Context
+from mesh.extensions.agents.call_window import CallWindow
 from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
 from mesh.extensions.agents.directory import Directory, Offer
 from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
@@ -49,12 +50,14 @@ class _Batch:
     retries: int  # remaining retries
     in_flight: defaultdict[Key, set[_Batch]]  # of the whole job, by provider
     job_calls: JobCalls
+    window: CallWindow
     offer: Offer | None = None  # of the provider that was asked last
     asked_at: float = 0.0
     stops: int = 0  # number of stops that have interrupted it
     failed_at: dict[Key, Exception] = field(default_factory=dict)  # where it has timed out or lacked a module
     avoided: Container[Key] = ()  # further providers that probably lack that module
     rate_limit_s: float = 0.0  # the longest pause that it has met
+    limit_error: Exception | None = None  # of its last run that has met a rate limit
 
     @property
     def lacks_module(self) -> bool:
@@ -75,6 +78,8 @@ class _Batch:
 
     def on_rate_limit(self, pause_s: float) -> None:
         self.rate_limit_s = max(self.rate_limit_s, pause_s)
+        if self.offer is not None:
+            self.window.on_rate_limit(key_of(self.offer))
 
     def is_only_call(self) -> bool:
         return not self.job_calls.has_others(self)
@@ -135,7 +140,7 @@ class ParallelMap:
         self._retries_timeouts = retry_timeouts
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CALLS_MAX:
             raise ValueError(f"concurrency must be an integer from 1 to {CALLS_MAX}, not {concurrency!r}")
-        self._concurrency = concurrency
+        self._window = CallWindow(concurrency)
         self._size = 1 if batch is None else batch
         if self._size < 1:
             raise ValueError(f"batch must be a positive integer, got {batch!r}")
@@ -147,7 +152,7 @@ class ParallelMap:
         self._versions: defaultdict[str, Counter[NodeId]] = defaultdict(Counter)  # counts the results
         self._slots = 1
         self._senders = 0  # tasks in ``_send_batches``
-        self._changed = asyncio.Event()  # the providers may have changed, or the job is complete
+        self._changed = asyncio.Event()  # the providers or the window may have changed, or the job is complete
         self._has_begun = False  # a provider has taken a call, so an absent one is probably restarting
         self._progress_at = 0.0  # when such a call last ended
         self._busy_at = -math.inf  # when a refusal last showed that some provider has not stopped
@@ -185,7 +190,7 @@ class ParallelMap:
             self._changed.clear()
             if self._code is not None:
                 self._code.on_providers(group)
-            self._slots = min(self._concurrency, _total_slots(self._caller.usable(self._selector)))
+            self._slots = min(self._window.size, _total_slots(self._caller.usable(self._selector)))
             senders = [sender for sender in senders if not sender.done()]
             waiting = len(self._starts) + len(self._returned)
             for _ in range(min(waiting, self._slots - self._senders)):
@@ -226,7 +231,8 @@ class ParallelMap:
             return self._returned.popleft() if self._returned else None
         start = self._starts[0]
         self._starts = self._starts[1:]
-        return _Batch(start, self._items[start : start + self._size], self._retries, self._in_flight, self._calls)
+        items = self._items[start : start + self._size]
+        return _Batch(start, items, self._retries, self._in_flight, self._calls, self._window)
 
     async def _try(self, batch: _Batch) -> bool:
         """Make one call. Returns whether ``batch`` has its results now."""
@@ -235,8 +241,11 @@ class ParallelMap:
         except Exception as error:  # noqa: BLE001 - it is raised or returned, unless the call is repeated
             if self._may_repeat(batch, error):
                 return False
+            if not self._returns_errors and rate_limit_s(error) is not None:
+                # The error stands for the whole job, so it names a call that has met the limit.
+                batch = next((other for other in (batch, *self._returned) if other.limit_error), batch)
             # A refusal would claim that the function has not run.
-            cause = next(iter(batch.failed_at.values()), error) if _is_refusal(error) else error
+            cause = next(iter(batch.failed_at.values()), batch.limit_error or error) if _is_refusal(error) else error
             if not self._returns_errors:
                 cause.add_note(self._describe(batch))
                 raise cause from None
@@ -281,6 +290,10 @@ class ParallelMap:
         self._calls.on_served(self._progress_at)
         if batch.offer is not None:
             self._caller.job_progress.on_finished(key_of(batch.offer), self._progress_at)
+            size = self._window.size
+            self._window.on_result(key_of(batch.offer))
+            if size <= self._slots and size < self._window.size:
+                self._changed.set()
 
     # -- failures ----------------------------------------------------------------------------------------------------
 
@@ -299,6 +312,12 @@ class ParallelMap:
         self._rate_limit_s = max(self._rate_limit_s, batch.rate_limit_s, pause_s or 0.0)
         if pause_s is not None:
             self._has_begun = True
+            if not _is_refusal(error):
+                batch.limit_error = error
+                batch.on_rate_limit(pause_s)
+            providers = map(key_of, self._caller.usable(self._selector))
+            self._window.narrow(providers, under_way=sum(map(len, self._in_flight.values())))
+            self._slots = min(self._slots, self._window.size)
             return self._may_wait(is_busy=True)
         if not _is_refusal(error):
             self._note_progress(batch)

@@ -88,6 +88,46 @@ def test_jobs_pass_a_rate_limit_and_pay_once_for_each_item(seed: int) -> None:
     assert max(requests.values()) <= 10 + workers
 
 
+@pytest.mark.parametrize(("workers", "slots"), [(1, None), (1, 4), (3, 2)])
+def test_batches_that_make_several_requests_pass_a_rate_limit(world: World, workers: int, slots: int | None) -> None:
+    requests = Counter[float]()
+
+    async def work(items: list[int]) -> list[int]:
+        for _ in items:
+            requests[world.now // 10] += 1
+            if requests[world.now // 10] > 10:
+                raise RetryAfter(10.1 - world.now % 10, shared=True)
+            await asyncio.sleep(0.5)
+        return items
+
+    desk = start(world, *[offering(work, max_concurrency=slots)] * workers)
+    assert world.run(desk.call_each("work", range(40), batch=5), within=100) == [*range(40)]
+
+
+@pytest.mark.parametrize("has_healthy_worker", [False, True])
+def test_a_job_uses_all_slots_after_a_pause_or_beside_it(world: World, has_healthy_worker: bool) -> None:
+    async def work(seconds: float) -> float:
+        if has_healthy_worker or world.now < began + 1:
+            raise RetryAfter(2, shared=True)
+        return await sleep(seconds)
+
+    functions = [work, sleep] if has_healthy_worker else [work]
+    desk = start(world, *(offering(function, max_concurrency=8) for function in functions))
+    began = world.now
+    assert world.run(desk.call_each("work", [2] * 40), within=13 if has_healthy_worker else 20) == [2] * 40
+
+
+def test_only_items_that_never_ran_end_as_refused(world: World) -> None:
+    ran = set()
+
+    async def work(item: int) -> None:
+        ran.add(item)
+        raise RetryAfter(20, shared=True)
+
+    errors = world.run(start(world, offering(work)).call_each("work", range(5), timeout=5, return_exceptions=True))
+    assert [*map(type, errors)] == [HandlerFailed if item in ran else ProvidersBusy for item in range(5)]
+
+
 def test_an_endless_limit_ends_the_job_and_pauses_only_its_function(world: World) -> None:
     async def work(item: int) -> None:
         raise RetryAfter(20, shared=True)
@@ -96,7 +136,7 @@ def test_an_endless_limit_ends_the_job_and_pauses_only_its_function(world: World
     agent.capability("sleep")(sleep)
     desk = start(world, agent)
     began = world.now
-    with pytest.raises(ProvidersBusy, match="rate limit"):
+    with pytest.raises(HandlerFailed, match="RetryAfter"):
         world.run(desk.call_each("work", range(3), timeout=5))
     assert 25 <= world.now - began <= 27
     with pytest.raises(ProvidersBusy) as refused:
