@@ -23,7 +23,7 @@ from mesh.core.extension import Context
 from mesh.extensions.agents.call_window import CallWindow
 from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
 from mesh.extensions.agents.directory import Directory, Offer
-from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
+from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, UnexpectedResult
 from mesh.extensions.agents.job_versions import JobVersions, Pushes
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
@@ -249,13 +249,33 @@ class ParallelMap:
             if not self._returns_errors:
                 cause.add_note(self._describe(batch))
                 raise cause from None
-            results = [cause] * len(batch.items)
-        self._results.update(enumerate(results, batch.start))
+            self._results.update(enumerate([cause] * len(batch.items), batch.start))
+        else:
+            self._store(batch, results)
         if self._progress is not None:
             self._progress(len(self._results), len(self._items))
         if len(self._results) == len(self._items):
             self._changed.set()
         return True
+
+    def _store(self, batch: _Batch, results: list[Any]) -> None:
+        """Store the results of ``batch`` as the requested type. One that does not fit fails only its own item."""
+        if self._item_type is None:
+            self._results.update(enumerate(results, batch.start))
+            return
+        misfit: UnexpectedResult | None = None
+        for index, result in enumerate(results, batch.start):
+            source = f"the call of {self._selector.capability!r} for items[{index}]"
+            try:
+                self._results[index] = as_type(result, self._item_type, source)
+            except UnexpectedResult as error:
+                if self._returns_errors:
+                    self._results[index] = error
+                else:
+                    misfit = misfit or error
+        if misfit is not None:
+            misfit.add_note(self._describe(batch))
+            raise misfit
 
     async def _call(self, batch: _Batch) -> list[Any]:
         """Return one result for each item of ``batch``."""
@@ -276,8 +296,6 @@ class ParallelMap:
             raise ValueError(
                 f"{self._selector.capability!r} was given {count} items and must return a list of that length"
             )
-        if self._item_type is not None:
-            results = [as_type(result, self._item_type, source) for result in results]
         self._note_progress(batch)
         assert batch.offer is not None
         node, entry, capability = batch.offer

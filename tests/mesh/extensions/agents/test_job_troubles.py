@@ -374,6 +374,18 @@ def test_returns_is_the_type_of_one_result(world: World, batch: int | None) -> N
         world.run(desk.call_each("work", range(3), batch=batch, returns=int))
 
 
+def test_a_result_of_another_type_spares_the_rest_of_its_batch(world: World) -> None:
+    async def work(items: list) -> list:
+        return items
+
+    desk = start(world, offering(work))
+    first, error, last = world.run(desk.call_each("work", [1, "x", 3], batch=3, returns=int, return_exceptions=True))
+    assert (first, error.value, last) == (1, "x", 3)
+    with pytest.raises(UnexpectedResult, match=r"items\[1\]") as raised:
+        world.run(desk.call_each("work", [1, "x", 3], batch=3, returns=int))
+    assert raised.value.results == {0: 1, 2: 3}
+
+
 def test_a_batch_may_return_an_array(world: World) -> None:
     np = pytest.importorskip("numpy")
 
