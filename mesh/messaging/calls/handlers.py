@@ -156,8 +156,12 @@ class Handlers:
         self._out.send_soon(peer, Reply(number, LOST, NONE))
 
     def give_up(self, peer: NodeId, number: int) -> None:
-        """Cancel a request whose caller no longer waits. A handler with an idempotency key continues."""
+        """Cancel a request whose caller no longer waits. A handler with an idempotency key or a slot continues."""
         task = peer, number
+        if task in self._running:
+            handle, _, _, _ = self._running[task]
+            if handle.outlasts_caller:
+                return
         if slot := self._keyed.pop(task, None):
             self.once.leave(slot, task)
         elif not self._cancel(task):
@@ -467,6 +471,9 @@ class Handlers:
                     if stale := self._why_stale(message, counted, arrived_ns, until):
                         refusal = stale
                         break
+                    # The wait may have used up nearly all of the sender's time.
+                    until = inf
+                    self._tasks.current().outlasts_caller = True
                 if durable_id and self._rate_limits.left_s(handler):
                     refusal = RATE_LIMITED
                     continue

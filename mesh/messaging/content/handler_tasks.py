@@ -36,7 +36,16 @@ log = logging.getLogger("gossamer")
 class HandlerTask:
     """A task that runs handlers, one at a time."""
 
-    __slots__ = ("_env", "clean_up_timer", "is_queued", "is_stopping_node", "limit", "spawned", "task")
+    __slots__ = (
+        "_env",
+        "clean_up_timer",
+        "is_queued",
+        "is_stopping_node",
+        "limit",
+        "outlasts_caller",
+        "spawned",
+        "task",
+    )
 
     spawned: Timer  # cancels the task outright, unless its handler is stopping the node (``Env.release``)
     task: asyncio.Task[Any]  # from its first step on
@@ -46,6 +55,7 @@ class HandlerTask:
         self.limit: Limit | None = None  # of the handler, while one runs
         self.clean_up_timer: Timer | None = None  # set from ``cancel`` until that handler has ended
         self.is_queued = False  # its message waits for a slot of a handler
+        self.outlasts_caller = False  # its message has got such a slot, and continues if the sender gives up
         self.is_stopping_node = False  # its handler has called ``stop``, which must not wait for it
 
     def cancel(self) -> None:

@@ -93,6 +93,16 @@ def test_a_message_that_expires_or_is_given_up_does_not_start(world: World) -> N
     assert office.receiver.node.dropped["expired"] == 37
 
 
+@pytest.mark.parametrize(("timeout", "handled"), [(1.5, [0, 1]), (0.9, [])])
+def test_an_acknowledged_message_that_starts_late_has_the_whole_timeout(world: World, timeout, handled) -> None:
+    office = Office(world, timeout=timeout)
+    office.send(office.ann, [0])
+    with pytest.raises(RequestTimeout):
+        office.send(office.bob, [1], ack=True, ttl=1.2)
+    world.run_for(5)
+    assert office.handled == handled
+
+
 def test_a_removed_handler_starts_no_waiting_message(world: World) -> None:
     office = Office(world)
     office.send(office.ann, range(40))
