@@ -7,12 +7,17 @@ would lose the backlog's order, in which senders take turns and urgent messages 
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections import deque
-from typing import TypeAlias
+from collections.abc import Callable
+from typing import Any, TypeAlias
 
+from mesh.base.loggers import escaping_logger
 from mesh.transport.identity import NodeId
 
 _Queue: TypeAlias = deque[asyncio.Future[None]]
+
+log = escaping_logger("gossamer")
 
 
 class HandlerSlots:
@@ -20,6 +25,7 @@ class HandlerSlots:
 
     def __init__(self, limit: int) -> None:
         self._free = limit
+        self._may_warn = limit > 1
         self._queues: dict[NodeId, tuple[_Queue, _Queue]] = {}  # urgent and normal; the next sender comes first
 
     def try_acquire(self) -> bool:
@@ -44,6 +50,18 @@ class HandlerSlots:
             elif not granted.cancelled():
                 self.release()  # the slot came together with the cancellation
             raise
+
+    def call(self, function: Callable[[Any], Any], message: object) -> Any:
+        """Call the handler, and warn once if it cannot use several slots. A plain one may return an awaitable."""
+        result = function(message)
+        if self._may_warn and not inspect.isawaitable(result):
+            self._may_warn = False
+            log.warning(
+                "the handler %s processes one message at a time despite its max_concurrency, since a plain function "
+                "blocks the node's event loop. Write `async def`, and use `await asyncio.to_thread(work)` in it",
+                getattr(function, "__qualname__", function),
+            )
+        return result
 
     def release(self) -> None:
         while self._queues:

@@ -480,8 +480,9 @@ class Handlers:
                 limit = handler.timeout or self.handler_s
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
+                call = handler.call if slots is None else partial(slots.call, handler.call)
                 with self._registry.hooks.handling("send", "", message) as span:
-                    await self._tasks.run(handler.call, message, limit)
+                    await self._tasks.run(call, message, limit)
             except BodyRefused as error:
                 misfit = misfit or error
             except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported

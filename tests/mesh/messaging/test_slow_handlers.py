@@ -128,6 +128,14 @@ def test_the_warning_of_a_timeout_names_the_option(world: World, caplog) -> None
     assert "max_concurrency" in caplog.text
 
 
+@pytest.mark.parametrize(("limit", "is_plain", "warnings"), [(2, True, 1), (1, True, 0), (2, False, 0)])
+def test_a_plain_handler_warns_that_it_cannot_use_its_slots(world: World, caplog, limit, is_plain, warnings) -> None:
+    office = Office(world)
+    office.receiver.node.on_message(max_concurrency=limit)(lambda message: None if is_plain else asyncio.sleep(0))
+    office.send(office.ann, ["one", "two"], ack=True)
+    assert caplog.text.count("one message at a time") == warnings
+
+
 @pytest.mark.parametrize("limit", [0, -1, 1.5, "4"])
 def test_an_invalid_limit_is_refused(limit) -> None:
     with pytest.raises(ValueError, match="max_concurrency must be"):
