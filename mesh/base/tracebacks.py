@@ -13,6 +13,7 @@ from types import FrameType
 from mesh.base.error_texts import leaves
 
 FRAMES_MAX = 40  # of a longer traceback, the middle is left out
+TRACEBACK_HEADING = "Remote traceback (most recent call last):"
 CALLING_MODULES = ("mesh.", "asyncio.", "concurrent.futures.")
 
 WANTS_TRACEBACK: ContextVar[object] = ContextVar("gossamer.wants_traceback", default=None)

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from mesh.base.errors import AnswerLost, RequestTimeout
 from mesh.base.loggers import escaping_logger
 from mesh.base.retry_hints import LATE, NO_MODULE, hint_of, rate_limit_s
+from mesh.base.tracebacks import TRACEBACK_HEADING
 from mesh.core.extension import Context
 from mesh.extensions.agents.call_window import CallWindow
 from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
@@ -174,6 +175,8 @@ class ParallelMap:
                 f"This error is from one call of call_each. {len(self._results)} of {len(self._items)} items had "
                 "completed, and others may have begun. `results` of this error has their results by index"
             )
+            # The remote frames go last, since programs read the other notes by their position.
+            error.__notes__.sort(key=lambda note: note.startswith(TRACEBACK_HEADING))
             vars(error)["results"] = dict(sorted(self._results.items()))
             raise error from None
         finally:

@@ -24,7 +24,7 @@ from mesh.base.errors import (
 )
 from mesh.base.loggers import FIELDS
 from mesh.base.retry_hints import FATAL, LATE, NO_MODULE, is_fatal, rate_limit_s
-from mesh.base.tracebacks import FRAMES_MAX
+from mesh.base.tracebacks import FRAMES_MAX, TRACEBACK_HEADING
 from mesh.messaging.content.body import BodyRefused
 from mesh.messaging.content.handler import OutOfTime
 from mesh.messaging.content.metadata import Context
@@ -145,7 +145,7 @@ def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
         return BodyInvalid(peer, name, words)
     failed = HandlerFailed(peer, name, words)
     if frames:
-        lines = ["Remote traceback (most recent call last):", *(_escaped(str(frame)) for frame in frames)]
+        lines = [TRACEBACK_HEADING, *(_escaped(str(frame)) for frame in frames)]
         failed.add_note("\n  ".join(lines))
     if error in (FATAL, NO_MODULE, LATE):
         failed._hint = error

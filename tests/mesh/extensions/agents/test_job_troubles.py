@@ -335,6 +335,10 @@ def test_the_error_of_a_job_has_the_remote_frames_only(world: World, depth: int)
     assert "secret" not in note
     assert "runner.py" not in note
     assert note.count("\n") <= 40
+    with pytest.raises(HandlerFailed) as raised:
+        world.run(desk.call_each("work", [depth]))
+    assert raised.value.__notes__[0].startswith("The call was for items[0]")
+    assert raised.value.__notes__[2] == note
     with pytest.raises(HandlerFailed) as single:
         world.run(desk.call("work", 0))
     assert not hasattr(single.value, "__notes__")
