@@ -58,6 +58,7 @@ STEP_WAIT_MAX_S = 3600.0  # for a call without a timeout: the steps that wait ma
 PAUSE_UNIT_S = 0.5  # see ``Breakers``; the longest pause is then about half of a call's default timeout
 RETRIES = 2  # retries of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
+FAILURES = (AnswerLost, RequestTimeout, HandlerFailed)  # these count against the provider
 
 Key = tuple[NodeId, str]  # a provider: its node, and the agent there
 
@@ -221,7 +222,8 @@ class Caller:
             await self._wait_for_directory(selector, timeout)
         while True:
             offer = self._choose(selector, tries) or await self._wait_for_slot(selector, tries)
-            tries.allow_withdrawal()
+            if tries.step_try is not None:
+                tries.allow_withdrawal()
             node, entry, capability = offer
             left = None if deadline is None else max(0.001, deadline + tries.extra_s - self._clock())
             started_ns, transfer = self._record_start(offer), self._transfers.open()
@@ -487,9 +489,9 @@ class Caller:
             transfer=transfer.id,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
             is_in_step=CURRENT_TRY.get() is not None or SERVES_STEP.get(),
-            knows_rate_limits=True,
-            is_starved=tries.is_starved_step,
         )
+        if ask.is_in_step:
+            ask = replace(ask, knows_rate_limits=True, is_starved=tries.is_starved_step)
         if tries.assignment is not None:
             ask = tries.assignment.marked(ask)
         if (conversation := selector.conversation) is not None:
@@ -547,7 +549,7 @@ class Caller:
     def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
         """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
-        has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) and rate_limit_s(outcome) is None
+        has_failed = isinstance(outcome, FAILURES) and rate_limit_s(outcome) is None
         has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID, RETRY_AFTER)
         took_ns = now - started_ns if has_failed or has_succeeded else None
         self.balancer.ended(key_of(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)

@@ -171,6 +171,8 @@ class Runner:
             return f"the agent {self.agent.name!r} is not ready"
         if left_s := self.rate_limits.left_s(function.name):
             return f"{function.name!r} has met a rate limit, which lasts another {left_s:.1f} s"
+        if function.limit is None and self.agent.max_concurrency is None:
+            return None
         if (reason := self._why_full(function)) is not None:
             if _flags(request).is_starved:
                 self._reservations.add(function.name, self._clock())
