@@ -1,11 +1,14 @@
 """``blobs.confirm()``: waits until enough keepers have this node's blobs.
 
 It only reads their headers. Repair sends the data, so a slow link does not carry it twice.
+
+Earlier answers of offline keepers do not count: such a keeper may since have moved, evicted or lost its copy.
 """
 
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from itertools import islice
 
 from mesh.base.errors import Closed, NotConfirmed
@@ -29,6 +32,7 @@ class Confirmation:
         self._context = shard.context
         self._pending: dict[str, Wanted] = {}
         self._having: dict[str, set[NodeId]] = {}  # the keepers of the pending blobs, when they were last asked
+        self._found: dict[str, Lookup] = {}  # the last answers of this node and the whole pool
 
     async def wait(self) -> None:
         """Wait without a time limit. Raises ``Closed``."""
@@ -76,6 +80,7 @@ class Confirmation:
         for id in settled:
             del self._pending[id]
             self._having.pop(id, None)
+            self._found.pop(id, None)
         return all(outcomes)
 
     async def _is_settled(self, id: str, keepers: set[NodeId]) -> bool:
@@ -90,6 +95,7 @@ class Confirmation:
             self._having[id] = keepers & self._holders(found, wanted)
             if len(self._having[id]) >= _needed(wanted, keepers):
                 return True
+        self._found[id] = found
         return is_tombstone(found.best) and not found.silent and not found.damaged
 
     def _holders(self, found: Lookup, wanted: Wanted) -> set[NodeId]:
@@ -118,19 +124,36 @@ class Confirmation:
         elif id not in self._having:
             why = f"the keepers have not answered yet ({list_names(self._context, missing)})"
         else:
-            why = f"{len(having)} of {needed} required keepers have {id}. {self._advice(missing)}"
+            why = f"{len(having)} of {needed} required keepers have confirmed {id}. {self._advice(id, missing, needed)}"
         error = NotConfirmed("", "copies", needed, having, missing)
         count = len(self._pending) or "some"
         error.args = (f"{count} of this node's blobs could not be confirmed: {why}. Call confirm() again later",)
         return error
 
-    def _advice(self, missing: list[NodeId]) -> str:
-        online = self._shard.placement.online
+    def _advice(self, id: str, missing: list[NodeId], needed: int) -> str:
+        """Return the cause and the remedy for a blob that the ``missing`` keepers have not confirmed."""
+        names = partial(list_names, self._context)
+        online = self._shard.redundancy.keepers().intersection(self._shard.placement.online)
+        offline = [member for member in missing if member not in online]
+        lacking = [member for member in missing if member in online]
+        found = self._found.get(id, Lookup({}, []))
         sentences = []
-        if offline := [member for member in missing if member not in online]:
-            sentences.append(f"Start {list_names(self._context, offline)} (offline), or use `gossamer retire`")
-        if lacking := [member for member in missing if member in online]:
-            sentences.append(f"Check the link to {list_names(self._context, lacking)}, and the free space there")
+        if self._holders(found, self._pending[id]):
+            if lacking:
+                sentences.append(f"Check the link to {names(lacking)}, and the free space there")
+        elif silent := [member for member in lacking if member not in found.answers]:
+            sentences.append(f"There is no answer from {names(silent)} yet, so check the link")
+        elif found.answers:
+            sentences.append("Neither this node nor an online keeper has an intact copy to send")
+            if not offline:
+                sentences.append("Put it again, restore a backup, or give it up with blobs.delete() on this node")
+        if offline:
+            sentences.append(f"Start {names(offline)} (offline), or use `gossamer retire` for one that will not return")
+        if needed > max(1, len(online)):
+            sentences.append(
+                f"{needed} keepers must be online at the same time to copy and confirm it. If they never are, "
+                "add a keeper that is always on, or put blobs with fewer `copies`"
+            )
         return ". ".join(sentences)
 
 

@@ -124,6 +124,50 @@ def test_a_keeper_without_free_space_confirms_nothing(world) -> None:
         confirm(world, tablet)
 
 
+@pytest.mark.parametrize("remedy", ["overlap", "third keeper"])
+def test_keepers_that_take_turns_get_advice_that_works(world, remedy) -> None:
+    office, shop, tablet = site(world, "office", "shop")
+    office.stop()
+    shop.stop()
+    put(world, tablet, noise(1))
+    for keeper, other in ((office, shop), (shop, office)):
+        keeper.restart()
+        with pytest.raises(NotConfirmed, match=f"Start {other.name} .* online at the same time") as raised:
+            confirm(world, tablet, 30)
+        assert "free space" not in str(raised.value)
+        assert ("Neither this node" in str(raised.value)) == (not holders([keeper, tablet], noise(1)))
+        keeper.stop()
+    office.restart()
+    if remedy == "overlap":
+        shop.restart()
+    else:
+        world.spawn(names=["server"])
+    confirm(world, tablet)
+    assert len(holders(world.nodes, noise(1))) >= 2
+
+
+@pytest.mark.parametrize("remedy", ["put", "delete"])
+def test_a_lost_blob_gets_advice_that_works(world, remedy) -> None:
+    office, shop, tablet = site(world, "office", "shop")
+    shop.stop()
+    ref = put(world, tablet, noise(1))
+    lost = office.node.id
+    office.crash()
+    shop.restart()
+    world.run_for(40)
+
+    async def retire() -> None:
+        shop.node.retire(lost)
+
+    world.run_in(shop, retire())
+    with pytest.raises(NotConfirmed, match=r"Neither this node .* Put it again.* blobs.delete") as raised:
+        confirm(world, tablet, 30)
+    assert "link" not in str(raised.value)
+    blobs = tablet.node.blobs
+    world.run_in(tablet, blobs.put(noise(1)) if remedy == "put" else blobs.delete(ref))
+    confirm(world, tablet, 5)
+
+
 def test_deleted_and_expired_blobs_are_not_awaited(world) -> None:
     office, server, tablet = site(world, "office", "server")
     server.stop()
