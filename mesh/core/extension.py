@@ -69,12 +69,14 @@ class Reports:
 class StoredItem(NamedTuple):
     """Something of which a node has a copy, such as a task. A copy with a higher ``seq`` supersedes it.
 
-    A backup needs it until the wall time ``until_ms``, or for ever if that is ``None``.
+    A backup needs it until the wall time ``until_ms``, or for ever if that is ``None``. ``closed_ms`` is the wall time
+    of its last change, or ``None`` while it is still being written.
     """
 
     name: str
     seq: int
     until_ms: int | None
+    closed_ms: int | None = None
 
 
 class Extension:

@@ -27,7 +27,7 @@ from mesh.extensions.backup.file import (
     log,
     now,
 )
-from mesh.extensions.backup.private_data import POSITIONS_MAX, Position, look_up
+from mesh.extensions.backup.positions import POSITIONS_MAX, Position, look_up
 from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST, LOOK_UP_REQUEST
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.identity import NodeId
@@ -35,7 +35,7 @@ from mesh.transport.identity import NodeId
 COPY_S = 3600.0  # timeout for a member to copy its directory
 BLOCK_S = 120.0  # timeout for its next block
 ASK_S = 10.0
-LOOK_UP_S = 60.0  # the member reads the headers of all its private blobs and tasks
+LOOK_UP_S = 60.0  # the member reads the headers of all its blobs and tasks
 TRIES = 3
 RETRY_S = 2.0  # time for a link to open again
 OUTDATED = "the member is refused as outdated, so upgrade it or back it up on its own machine"
@@ -159,7 +159,7 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
             plan.left.append(name)
         else:
             plan.missing.append(
-                f"{name} ({id.short}) is offline, and has private data that no member in this backup has, "
+                f"{name} ({id.short}) is offline, and has data that no member in this backup has, "
                 f"so start it, or run `gossamer retire {id.short}` if it will not return"
             )
     for name in context.outdated_nodes():
@@ -185,7 +185,7 @@ async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
 
 
 async def _emptied(context: Context, asked: Collection[NodeId]) -> dict[str, set[Position]]:
-    """The ids of the members that have left with nothing of their own but private data, and the positions of that.
+    """The ids of the members that have handed over all that they could, and the positions of the rest.
 
     A member counts if one reports it, and none denies it.
     """
@@ -202,6 +202,7 @@ async def _lacking(context: Context, included: Collection[NodeId], positions: se
     lacking = {position for position in positions if position.is_needed(now_ms)}
     # A node that takes backups has the role admin, so it is in every private namespace.
     authorized = {id for private in context.private.values() for id in private.peers if id in included}
+    authorized.update(filter(context.rights.may_write, included))
     older = []
     for member in sorted(authorized, key=lambda id: (id != context.id, id)):
         try:
@@ -209,19 +210,17 @@ async def _lacking(context: Context, included: Collection[NodeId], positions: se
         except NoHandler:
             older.append(context.members.name_of(member))
         except (MeshError, msgspec.ValidationError) as failed:
-            log.warning("cannot tell which private data %s has: %s", context.members.name_of(member), failed)
+            log.warning("cannot tell which data %s has: %s", context.members.name_of(member), failed)
         else:
             lacking = {position for position in lacking if reached.get(position.key, 0) < position.seq}
     if lacking and older:
-        log.warning(
-            "this backup may lack private data of members that have left. To check that, upgrade %s", ", ".join(older)
-        )
+        log.warning("this backup may lack data of members that have left. To check that, upgrade %s", ", ".join(older))
         return set()
     return lacking
 
 
 async def _look_up(context: Context, member: NodeId, keys: list[int]) -> dict[int, int]:
-    """Return how far ``member`` has the private data with these keys."""
+    """Return how far ``member`` has the data with these keys."""
     reached: dict[int, int] = {}
     for start in range(0, len(keys), POSITIONS_MAX):
         batch = keys[start : start + POSITIONS_MAX]

@@ -3,8 +3,8 @@
 Only the member that leaves knows whether its disk keeps something of its own, so it sends a note to the others. A note
 can be lost. The member then counts as missing, which is the safe side.
 
-A member with private data sends its positions instead (``private_data.py``). They mean that it has handed over all
-else. Since that is one note, the loss of the positions cannot make the member look empty.
+A member with data that no remaining member may keep sends its positions instead (``positions.py``). They mean that it
+has handed over all else. Since that is one note, the loss of the positions cannot make the member look empty.
 
 A note describes the moment of the stop. The member may run again without reaching another, so a backup never claims to
 have all of its data, and keeps the last file that has the member.
@@ -18,7 +18,7 @@ import msgspec
 
 from mesh.base.errors import StorageFault
 from mesh.core.extension import Context, Peer
-from mesh.extensions.backup.private_data import POSITIONS_MAX, Position, needed_in, of_spaces
+from mesh.extensions.backup.positions import POSITIONS_MAX, Position, needed_in, newest_public, of_spaces
 from mesh.extensions.backup.rights import DEPARTURE_NOTE, POSITIONS_NOTE
 from mesh.transport.identity import NodeId
 
@@ -37,7 +37,7 @@ _decode_positions = msgspec.msgpack.Decoder(
 class Departure(NamedTuple):
     """A leaving member's note, which it sent in that ``incarnation``.
 
-    ``is_empty``: it has handed over all its data, except perhaps the private data at ``positions``.
+    ``is_empty``: it has handed over all its data, except perhaps that at ``positions``.
     """
 
     is_empty: bool
@@ -58,6 +58,7 @@ class Departures:
             for key, raw in table.scan(b"", b"\xff" * 33)
         }
         self._own: list[tuple[Context, list[Position]]] = []  # this node's blobs and tasks, by private namespace
+        self._public: list[Position] | None = None  # its other ones, if they were listed
         context.listen(DEPARTURE_NOTE, self._on_note)
         context.listen(POSITIONS_NOTE, self._on_positions)
         context.on_members(self._forget_outdated)
@@ -69,29 +70,45 @@ class Departures:
         return verdicts | dict.fromkeys(self._context.members.absences(), False)
 
     def positions(self) -> dict[str, tuple[Position, ...]]:
-        """The private data of the members that have left, by id."""
+        """The data that members have left with, by id."""
         return {str(member): departure.positions for member, departure in self._known.items() if departure.positions}
 
     async def prepare(self) -> None:
-        """List this node's private blobs and tasks for ``announce``, while their stores are still open."""
-        self._own = [(private, await needed_in(private)) for private in [*self._context.private.values()]]
+        """List this node's blobs and tasks for ``announce``, while their stores are still open."""
+        context = self._context
+        self._own = [(private, await needed_in(private)) for private in [*context.private.values()]]
+        # One reader is reason enough, since the keepers beside it may stop before this node has.
+        if not all(map(context.rights.may_keep, self._successors())):
+            self._public = await newest_public(context)
 
     def announce(self) -> None:
         """Notify the other members whether this node leaves data behind. Call this after the hand-over."""
         context = self._context
-        me = context.peers[context.id]
-        others = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present and peer is not me]
-        successors = [peer.id for peer in others if _stays(peer) and peer.keeping == "yes"]
-        positions = self._own_positions(successors)
+        successors = self._successors()
+        positions = self._private_positions(successors)
         is_empty = bool(successors) and not self._keeps_data() and len(positions) <= POSITIONS_MAX
+        if is_empty and not any(map(context.rights.may_keep, successors)):
+            # Readers have taken the spaces, but no blobs or tasks.
+            if self._public is None:
+                is_empty = False
+            else:
+                positions += self._public[: POSITIONS_MAX - len(positions)]
         encoded = msgspec.msgpack.encode(positions)
-        for peer in others:
+        for peer in self._others():
             if is_empty and positions and peer.version >= POSITIONS_VERSION:
                 context.send(peer.id, POSITIONS_NOTE, encoded)
             else:
                 context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
 
-    def _own_positions(self, successors: list[NodeId]) -> list[Position]:
+    def _others(self) -> list[Peer]:
+        context = self._context
+        return [peer for peer in context.peers.values() if peer.has_disk and peer.is_present and peer.id != context.id]
+
+    def _successors(self) -> list[NodeId]:
+        """Return the members that stay and keep data, as far as their rights allow."""
+        return [peer.id for peer in self._others() if _stays(peer) and peer.keeping == "yes"]
+
+    def _private_positions(self, successors: list[NodeId]) -> list[Position]:
         now_ms = self._context.now_ms()
         positions = [position for position in of_spaces(self._context) if position.is_needed(now_ms)]
         for private, blobs_and_tasks in self._own:

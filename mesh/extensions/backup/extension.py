@@ -18,7 +18,7 @@ from mesh.core.scrub import ScrubExtension
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.backup.departures import Departures
 from mesh.extensions.backup.key_copies import KeyCopies, KeyCopy
-from mesh.extensions.backup.private_data import Position, look_up
+from mesh.extensions.backup.positions import Position, look_up
 from mesh.extensions.backup.rights import BACKUP_REQUEST, LOOK_UP_REQUEST
 from mesh.messaging.content.received import Request
 
@@ -35,7 +35,7 @@ class Report(msgspec.Struct, frozen=True):
     """The metadata that a member contributes to a backup.
 
     ``departures``: by id, whether a backup may omit that absent member. ``damaged_records``: their number in its latest
-    copy. ``positions``: by id, the private data that the backup must have in order to omit that member.
+    copy. ``positions``: by id, the data that the backup must have in order to omit that member.
     """
 
     departures: dict[str, bool] = {}

@@ -127,7 +127,7 @@ class BlobsExtension(Extension):
             if is_tombstone(header):
                 yield StoredItem(name, seq, until_ms=0)  # it shows that earlier copies are not needed
             elif is_complete(header) and header.id not in shard.store.damaged:
-                yield StoredItem(name, seq, header.until_ms)
+                yield StoredItem(name, seq, header.until_ms, max(epoch, header.closed_ms))
 
     def close(self) -> None:
         if self._shard is not None:

@@ -175,7 +175,7 @@ class RecordsExtension(Extension):
         with suppress(StorageFault):
             await keeper.store.buffer.written()  # a record that was just sealed is neither open nor on disk
         async for row in keeper.store.sealed_rows():
-            yield StoredItem(f"task {row.header.key}", row.header.seq, row.header.until_ms)
+            yield StoredItem(f"task {row.header.key}", row.header.seq, row.header.until_ms, row.header.kept_since_ms)
 
     def close(self) -> None:
         records, self._records = self._records, None

@@ -22,16 +22,16 @@ from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.backup.test_files import contents, node_in
 
 SECRET = "the-wage-of-ann"
-LACKS_SHOP = r"shop \(\w+\) is offline, and has private data"
+LACKS_SHOP = r"shop \(\w+\) is offline, and has data that no member"
 
 
 class Sites:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, hub_role: str = "writer") -> None:
         self.folder = folder
         self.file = folder / "file"
         key, _ = AdminKey.create("default", os.urandom)
         write_key(folder / "admin.key", key)
-        roles = {"hub": "writer", "shop": "admin", "laptop": "admin", "office": "admin"}
+        roles = {"hub": hub_role, "shop": "admin", "laptop": "admin", "office": "admin"}
         now_ms = int(time.time() * 1000)
         self.invites = {name: key.invite(name, role, now_ms, os.urandom).text for name, role in roles.items()}
         self.hub = node_in(folder / "hub", invite=self.invites["hub"])
