@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import sqlite3
-import tempfile
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
@@ -21,6 +20,7 @@ from mesh.state.disk.space_budget import pragma
 from mesh.state.disk.sqlite import FILE as STATE
 from mesh.state.disk.sqlite import SUSPECT, while_stopped
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, IntactRows, all_rows, is_intact
+from mesh.state.disk.temporary_copies import folder_for_copy, remove_stale_copies
 from mesh.state.replica.repair.losses import place_of_holes
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe
@@ -56,7 +56,7 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryCopy:
     """``begin`` fixes the moment, ``take`` makes a temporary copy, ``blocks`` reads it, and ``close`` removes it.
 
-    The directory is not changed, unless it is damaged. Raises ``StorageFault`` and ``OSError``.
+    The node's files are not changed, unless they are damaged. Raises ``StorageFault`` and ``OSError``.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -70,6 +70,7 @@ class DirectoryCopy:
 
     def begin(self) -> None:
         data_format.read_format(self._directory)
+        remove_stale_copies(self._directory)
         try:
             self._source.enter_context(while_stopped(self._directory))
         except StorageInUse:
@@ -103,7 +104,7 @@ class DirectoryCopy:
     def take(self, scratch: Path, advance: Callable[[int], object]) -> dict[str, int]:
         """Copy into a private folder in ``scratch``, and return the size of each file. ``advance`` receives the bytes
         of each step, and may raise."""
-        self._folder = Path(self._copy.enter_context(tempfile.TemporaryDirectory(prefix="gossamer-", dir=scratch)))
+        self._folder = self._copy.enter_context(folder_for_copy(self._directory, scratch))
         with self._explained():
             with self._source:
                 for name, snapshot in self._snapshots.items():

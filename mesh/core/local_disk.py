@@ -9,7 +9,8 @@ from mesh.core.context_members import ContextMembers
 from mesh.core.runtime import Runtime
 from mesh.state.base import records
 from mesh.state.disk.journal import Journal
-from mesh.state.disk.volume import disk_space
+from mesh.state.disk.temporary_copies import remove_stale_copies
+from mesh.state.disk.volume import directory_of, disk_space
 from mesh.transport.base import Storage, StorageFault
 from mesh.trust.statements import is_own_space
 
@@ -45,6 +46,11 @@ class LocalDisk:
     def has_private_records(self) -> bool:
         """Whether the program has a record in a ``node.store``. Raises ``StorageFault``."""
         return not all(map(is_own_space, records.streams(self._storage, (records.STORE,))))
+
+    def remove_stale_copies(self) -> None:
+        """Remove the temporary copies that killed backups have left in the data directory."""
+        if (directory := directory_of(self._storage)) is not None:
+            remove_stale_copies(directory, only_inside=True)
 
     def private_logs(self) -> Iterator[tuple[str, str, int, bool]]:
         """Yield each log of the private spaces: its stream, actor and length, and whether the other logs imply it."""

@@ -1,17 +1,19 @@
 """Erases deleted data from the files of a running node, for ``gossamer compact``. It changes no document.
 
-A delete is one more frame in a log. The deleted value stays in four places, which are cleared in this order:
+A delete is one more frame in a log. The deleted value stays in five places, which are cleared in this order:
 
 1. earlier frames and the base, until the logs are compacted up to their heads;
 2. the pieces and blocks of earlier bases, until their last reader has finished;
 3. the mirror, which follows only the tables that are open, and is deleted;
-4. the unused parts of the database's pages, and its write-ahead log.
+4. the unused parts of the database's pages, and its write-ahead log;
+5. the temporary copies of backups that were killed, or are still running.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar, runtime_checkable
 
@@ -20,6 +22,7 @@ from mesh.base.waits import wait_until
 from mesh.state.base.services import Services
 from mesh.state.detached import Detachment
 from mesh.state.disk.index_files import has_mirrors, remove_mirrors
+from mesh.state.disk.temporary_copies import remove_stale_copies
 from mesh.state.disk.volume import directory_of
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.members.decisions import SPACE as DECISIONS
@@ -61,6 +64,7 @@ class Erasure:
     async def run(self) -> list[str]:
         """Erase what is deleted so far. Returns why some of it may remain. Raises ``StorageFault`` and ``Closed``."""
         async with self._lock:
+            await self._remove_copies()  # the rewrite may need their space
             for replica in self._replicas.values():
                 replica.writer.seal()
             await self._services.journal.write([])
@@ -74,7 +78,8 @@ class Erasure:
             await self._services.journal.write([])
             if not await self._wait(lambda: self._services.sweeper.is_idle, WORK_S):
                 problems.append("its disk is still deleting the compacted logs. Try again later")
-            return problems + await self._rewrite_file()
+            problems += await self._rewrite_file()
+            return problems + await self._wait_for_backups()
 
     def _require_writable(self) -> None:
         journal = self._services.journal
@@ -151,6 +156,24 @@ class Erasure:
             return True
         remove_mirrors(directory)  # a crash may have left those of spaces that this node no longer holds
         return not has_mirrors(directory)
+
+    # -- backups -------------------------------------------------------------------------------------------------------
+
+    async def _remove_copies(self) -> list[Path]:
+        """Remove the copies that killed backups have left, and return the remaining ones."""
+        directory = directory_of(self._services.storage)
+        if directory is None:
+            return []
+        return await offloaded(self._services.env, partial(remove_stale_copies, directory), Thread.DISK, to_end=True)
+
+    async def _wait_for_backups(self) -> list[str]:
+        env = self._services.env
+        deadline_ns = env.mono() + READERS_S * SECOND
+        while (copies := await self._remove_copies()) and env.mono() < deadline_ns:
+            await asyncio.sleep(RETRY_S)
+            self._require_writable()
+        remedy = "Wait for the end of that backup, or delete the folder if none is running"
+        return [f"{path} is a backup's temporary copy of its database. {remedy}" for path in copies]
 
     # -- the database --------------------------------------------------------------------------------------------------
 

@@ -26,6 +26,13 @@ _console_closed = threading.Event()
 _console_handlers: list[object] = []  # Windows calls them, so they must never be freed
 
 
+def termination_signals() -> list[int]:
+    """Return SIGTERM, and SIGHUP unless the system lacks it or this process ignores it, as under nohup."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        return [signal.SIGTERM, signal.SIGHUP]
+    return [signal.SIGTERM]
+
+
 def on_stop_signal(handle: Callable[[int], None]) -> None:
     """Call ``handle`` with the number of each signal to stop, also while the running loop is blocked.
 
@@ -46,10 +53,9 @@ def on_stop_signal(handle: Callable[[int], None]) -> None:
         jobs.on_stop_request(hang_up)
     else:
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-                loop.add_signal_handler(number, lambda: None)  # wakes an idle loop: Python runs `handle` only then
-                signal.signal(number, lambda number, _: handle(number))
+        for number in (signal.SIGINT, *termination_signals()):
+            loop.add_signal_handler(number, lambda: None)  # wakes an idle loop: Python runs `handle` only then
+            signal.signal(number, lambda number, _: handle(number))
         _let_forks_terminate()
 
 

@@ -24,7 +24,7 @@ from mesh.messaging.content.received import Request
 
 ABSENT_REQUEST = "mesh/backup/absent"
 REPORT_REQUEST = "mesh/backup/report"
-SCRATCH = "backup.tmp"  # in the data directory
+FORMER_SCRATCH = "backup.tmp"  # in the data directory, where releases up to 0.6 made their copy
 TURN_S = 10.0  # enough for a backup that was just cancelled to clean up
 SERVE_S = 86_400.0  # a reader that hangs does not keep the copy on this disk for longer
 
@@ -63,7 +63,8 @@ class BackupExtension(Extension):
         self._damaged_records = 0
         self._has_handed_over = False
         if self._directory is not None:
-            shutil.rmtree(self._directory / SCRATCH, ignore_errors=True)  # left by a crash
+            shutil.rmtree(self._directory / FORMER_SCRATCH, ignore_errors=True)  # left by a crash
+            context.disk.remove_stale_copies()
             self._departures = Departures(context)
             self._key_copies = KeyCopies(context)
         context.serve(BACKUP_REQUEST, self._serve, timeout=SERVE_S)
@@ -123,7 +124,7 @@ class BackupExtension(Extension):
             ScrubExtension.of(self.context.node).lost()  # brings the stored list up to date
             with suppress(StorageFault):  # a full disk must not prevent a backup of what it has
                 await self.context.disk.flush()
-            items = read_directory(self._directory, self._directory / SCRATCH, self._on_checked)
+            items = read_directory(self._directory, self._on_checked)
             async with aclosing(items):
                 async for item in items:
                     yield item

@@ -140,7 +140,7 @@ def explained(action: str) -> Iterator[None]:
         raise BackupError(f"cannot {action}: {failed}. Check the path, its permissions and the free space") from failed
 
 
-def make_scratch(parent: Path) -> Path:
+def _make_scratch(parent: Path) -> Path:
     """Create a private folder in ``parent``, and warn about those that earlier backups have left there."""
     for other in parent.glob(f"{SCRATCH_PREFIX}*"):
         log.warning("%s holds an unfinished backup, with keys. Delete it, unless that backup still runs", other)
@@ -181,7 +181,7 @@ class BackupWriter:
             raise BackupError(f"the folder {self._path.parent} does not exist. Create it first")
         if self._recipients and self._path.exists():
             raise BackupError(f"{path} exists, and an encrypted backup replaces no file. Put the date into its name")
-        self.scratch = make_scratch(self._path.parent)
+        self.scratch = _make_scratch(self._path.parent)
         self._draft = self.scratch / "draft"
         self._opened = ExitStack()
         self._entry = ExitStack()

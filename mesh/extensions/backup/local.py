@@ -23,7 +23,6 @@ from mesh.extensions.backup.file import (
     Progress,
     Stage,
     explained,
-    make_scratch,
     now,
     read_backup,
 )
@@ -70,7 +69,6 @@ def back_up_directories(
     """``create_backup`` for these directories. A key names the node if its directory does not."""
     with explained(f"make the backup {file}"), ExitStack() as opened:
         writer = opened.enter_context(closing(BackupWriter(file, encrypt_to)))
-        scratch_folders = opened.enter_context(ExitStack())  # removed after the copies in them are closed
         created = now()
         copies = {name: opened.enter_context(closing(DirectoryCopy(path))) for name, path in directories.items()}
         for copy in copies.values():
@@ -80,7 +78,6 @@ def back_up_directories(
             scratch = writer.scratch
             if encrypt_to is not None:
                 scratch = _scratch_for_plain_copy(directories[name], copy.size)
-                scratch_folders.callback(shutil.rmtree, scratch, ignore_errors=True)
             files = copy.take(scratch, Stage(progress, f"copying {name}", copy.size).advance)
             members.append(BackupMember(copy.node_name() or name, copy.node_id(), files, copy.damaged_records))
         if len({member.id for member in members}) < len(members):
@@ -100,8 +97,9 @@ def _scratch_for_plain_copy(directory: Path, size: int) -> Path:
     """Prefer the data directory, which has the same data in plain. The system's temporary folder may be in memory."""
     with suppress(OSError):  # it may be read-only
         if shutil.disk_usage(directory).free >= size + SPARE_BYTES:
-            return make_scratch(directory)
-    return make_scratch(Path(tempfile.gettempdir()))
+            tempfile.TemporaryFile(dir=directory).close()
+            return directory
+    return Path(tempfile.gettempdir())
 
 
 def verify_backup(

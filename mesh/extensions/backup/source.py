@@ -13,14 +13,11 @@ from mesh.base.errors import BackupError
 from mesh.core.directory_copy import DirectoryCopy
 from mesh.extensions.backup.file import BLOCK_BYTES, SPARE_BYTES, explained
 from mesh.extensions.connections.worker import Worker
-from mesh.transport.system.private_files import make_private_folder
 
 ITEM_BYTES = 64 << 10  # several fit into the window of a stream
 
 
-async def read_directory(
-    directory: Path, scratch: Path, on_checked: Callable[[int], object]
-) -> AsyncGenerator[Any, None]:
+async def read_directory(directory: Path, on_checked: Callable[[int], object]) -> AsyncGenerator[Any, None]:
     """The name and size of each file, and then their blocks. ``on_checked`` first gets the number of damaged records.
 
     It makes a copy first, because SQLite's log grows while a snapshot is open, and the reader may be slow.
@@ -35,12 +32,7 @@ async def read_directory(
 
     def take() -> list[tuple[str, int]]:
         copy.begin()
-        return list(copy.take(_folder_for(copy.size, scratch), check_cancelled).items())
-
-    def clean_up() -> None:
-        copy.close()
-        with suppress(OSError):
-            scratch.rmdir()
+        return list(copy.take(_folder_for(copy.size, directory), check_cancelled).items())
 
     try:
         with explained(f"copy {directory}"):
@@ -53,15 +45,14 @@ async def read_directory(
                     yield block[start : start + ITEM_BYTES]
     finally:
         is_cancelled = True
-        await worker.close(clean_up)
+        await worker.close(copy.close)
 
 
-def _folder_for(size: int, scratch: Path) -> Path:
-    """``scratch``, or else the system's temporary folder, which may be in memory."""
+def _folder_for(size: int, directory: Path) -> Path:
+    """The data directory, or else the system's temporary folder, which may be in memory."""
     needed = size + SPARE_BYTES
-    if shutil.disk_usage(scratch.parent).free >= needed:
-        make_private_folder(scratch)
-        return scratch
+    if shutil.disk_usage(directory).free >= needed:
+        return directory
     with suppress(OSError):
         if shutil.disk_usage(tempfile.gettempdir()).free >= needed:
             return Path(tempfile.gettempdir())

@@ -145,16 +145,18 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, identity:
 @contextmanager
 def _working() -> Iterator[ProgressLine]:
     from mesh.base.errors import MeshError
+    from mesh.transport.system.signals import termination_signals
 
-    # A service manager's timeout must not leave temporary files behind.
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # A service manager's timeout or a closed terminal must not leave temporary files behind.
+    previous = {number: signal.signal(number, signal.default_int_handler) for number in termination_signals()}
     try:
         with closing(ProgressLine()) as progress:
             yield progress
     except MeshError as failed:
         raise ControlError(str(failed)) from None
     finally:
-        signal.signal(signal.SIGTERM, previous)
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:

@@ -32,7 +32,7 @@ async def test_it_has_each_member_with_a_disk_and_names_the_others(tmp_path: Pat
             await b.store("own").put("large", os.urandom(600_000))
             backup = await script.backup(file, all=True)
         assert ([member.name for member in backup.members], backup.diskless) == (["a", "b"], ("script",))
-        assert not names(tmp_path, "*/backup.tmp")
+        assert not names(tmp_path, "*/.gossamer-copy-*")
         await b.stop()
         with pytest.raises(BackupError, match=r"written: b .*--skip"):
             await a.backup(file, all=True)
@@ -90,7 +90,7 @@ async def test_a_cancelled_backup_leaves_nothing_and_the_next_one_works(tmp_path
         await asyncio.wait([backup])
         await a.backup(tmp_path / "second", all=True)
         assert backup.cancelled() and names(tmp_path) == ["a", "b", "second"]
-        assert not names(tmp_path, "*/backup.tmp")
+        assert not names(tmp_path, "*/.gossamer-copy-*")
 
 
 async def test_only_an_admin_gets_the_data_of_another_member(tmp_path: Path, monkeypatch) -> None:
