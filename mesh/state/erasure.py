@@ -36,6 +36,7 @@ POLL_S = 0.02
 RETRY_S = 0.5
 FAILURES_MAX = 10  # compactions of one space that gain nothing, as when a join replaces the document meanwhile
 READERS_S = 30.0  # guess: the wait for a transfer, a backup or a statement that reads old data
+RECOVERY_S = 3.0  # guess: the wait for a few probes of a disk that has failed
 WORK_S = 600.0  # guess: the wait for one compaction, or for the deletion of what it has replaced
 
 T = TypeVar("T")
@@ -65,6 +66,7 @@ class Erasure:
         """Erase what is deleted so far. Returns why some of it may remain. Raises ``StorageFault`` and ``Closed``."""
         async with self._lock:
             await self._remove_copies()  # the rewrite may need their space
+            await self._retry_disk()
             for replica in self._replicas.values():
                 replica.writer.seal()
             await self._services.journal.write([])
@@ -80,6 +82,13 @@ class Erasure:
                 problems.append("its disk is still deleting the compacted logs. Try again later")
             problems += await self._rewrite_file()
             return problems + await self._wait_for_backups()
+
+    async def _retry_disk(self) -> None:
+        """Probe a failed disk soon. The journal's pauses grow long, and the user may just have freed some space."""
+        journal = self._services.journal
+        if journal.fault is not None:
+            journal.retry_soon()
+            await wait_until(lambda: journal.fault is None or journal.is_closed, POLL_S, RECOVERY_S)
 
     def _require_writable(self) -> None:
         journal = self._services.journal

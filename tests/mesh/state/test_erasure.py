@@ -18,7 +18,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from gossamer import ControlSocket, Node, Text
+from gossamer import ControlSocket, Node, StorageFault, Text
+from gossamer.sim import World
 from mesh.core.compaction import CompactionExtension
 from mesh.state.disk.space_budget import SpaceBudget
 from mesh.trust.admin_key import AdminKey
@@ -249,6 +250,18 @@ async def test_a_rewrite_that_would_fill_the_volume_is_refused_and_writes_contin
         monkeypatch.setattr(SpaceBudget, "_volume", lambda budget: (16 << 20, 8 << 20))
         assert "of free space" in await problems_of(node)
         await add_and_delete(node)
+
+
+def test_it_succeeds_as_soon_as_space_is_freed() -> None:
+    with World(seed=1) as world:
+        (shop,) = world.spawn(names=["shop"])
+        for _ in range(3):  # a regular probe may happen to come in time
+            with shop.failing_disk():
+                with pytest.raises(StorageFault):
+                    world.run_in(shop, shop.node.store("own").put("key", "value"))
+                assert world.run_in(shop, problems_of(shop.node))
+                world.run_for(100)
+            assert not world.run_in(shop, problems_of(shop.node))
 
 
 async def test_the_copy_from_a_repair_is_reported_and_kept(tmp_path) -> None:
