@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from mesh.base.errors import BackupError
@@ -23,9 +23,21 @@ OF_NEW_VOLUMES = ("lost+found", "System Volume Information", "$RECYCLE.BIN")
 def require_empty(directory: Path, *own: str) -> None:
     """Raises ``BackupError`` if the directory has other files than ``own``."""
     if directory.exists() and any(path.name not in (*OF_NEW_VOLUMES, *own) for path in directory.iterdir()):
+        if data_format.FILE not in own and _is_unfinished(directory):
+            raise BackupError(
+                f"{directory} is not empty, since a restore to it has not finished. "
+                "If that was killed, empty the directory and repeat it"
+            )
         raise BackupError(
             f"{directory} is not empty, and a restore overwrites nothing. Choose a new directory, or move this one away"
         )
+
+
+def _is_unfinished(directory: Path) -> bool:
+    guard = directory / data_format.FILE
+    with suppress(OSError):
+        return guard.is_file() and guard.read_bytes() == data_format.UNFINISHED_RESTORE
+    return False
 
 
 @contextmanager

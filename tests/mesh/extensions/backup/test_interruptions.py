@@ -1,12 +1,14 @@
-"""A backup's process ends while it has a plain copy of the data. The oracle searches the bytes of all files."""
+"""What an interrupted backup or restore leaves behind. The oracle searches the bytes of all files."""
 
 import asyncio
+import shutil
 import signal
 import sys
 from contextlib import asynccontextmanager
 
 import pytest
 
+from gossamer import BackupError, create_backup, restore_backup
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.state.test_erasure import add_and_delete, marks_in, node_in, problems_of
 
@@ -79,6 +81,22 @@ async def test_the_next_start_or_backup_removes_a_stale_copy(tmp_path, event) ->
         else:
             await node.backup(tmp_path / "file")
         assert not copies_in(tmp_path / "shop")
+
+
+def test_a_repeated_restore_names_the_unfinished_one(tmp_path) -> None:
+    file = tmp_path / "file"
+    with node_in(tmp_path / "shop"):
+        create_backup(file, tmp_path / "shop")
+
+    def copy_midway(stage, done, total) -> None:
+        if stage == "restoring":
+            shutil.copytree(tmp_path / "new", tmp_path / "killed", dirs_exist_ok=True)
+
+    restore_backup(file, tmp_path / "new", progress=copy_midway)
+    with pytest.raises(BackupError, match="has not finished"):
+        restore_backup(file, tmp_path / "killed")
+    with pytest.raises(BackupError, match="overwrites nothing"):
+        restore_backup(file, tmp_path / "new")
 
 
 @pytest.mark.posix
