@@ -33,6 +33,7 @@ from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.block_fetches import Fetches
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import SnapshotTransfers
+from mesh.state.members.backlogs import Backlogs
 from mesh.state.members.comparisons import Comparisons
 from mesh.state.members.confirm import Confirmations
 from mesh.state.members.damage import Damage
@@ -102,7 +103,8 @@ class Spaces:
 
         # What these members have, and what may therefore be confirmed or compacted.
         counted_for = self.holders.counted_for
-        self._reports = Reports(services, self.quorum, self.logs.log_of, counted_for)
+        self._backlogs = Backlogs(services, self.quorum, lambda stream: stream not in self.holders.holdings)
+        self._reports = Reports(services, self.quorum, self._backlogs, self.logs.log_of, counted_for)
         self.confirmations = Confirmations(
             services, self.quorum, self._reports, audience.is_limited, self.holders.is_placed, self.holders.disks
         )
@@ -171,6 +173,7 @@ class Spaces:
             spread=self._spread,
             awaited=self.confirmations.awaited,
             count_holders=self._count_holders,
+            backlog_starts=self._backlogs.starts,
             has_ended=self.writers.has_ended,
             name_of=self.quorum.name_of,
         )
@@ -189,6 +192,7 @@ class Spaces:
 
     def read(self) -> None:
         """Load all stored spaces. It may run on a thread, while no other reads the disk. Raises ``StorageFault``."""
+        self._backlogs.load()
         # A space whose first join is unfinished has only spare blocks.
         tables = records.OWN, records.BASE, records.FRAMES, records.FORKS, records.SPARE
         for name in records.streams(self._services.storage, tables):
@@ -400,6 +404,7 @@ class Spaces:
     def _end(self, stream: str, over: SpaceDropped | Closed, on_saved: Callable[[], None] = nothing) -> None:
         replica = self._replicas.pop(stream)
         self._reports.end(replica)
+        self._backlogs.end(replica)
         self.comparisons.end(replica)
         self.repairs.end(replica)
         self.confirmations.end(stream, over)
@@ -525,6 +530,11 @@ class Spaces:
         """Record what ``peer`` has on disk, which may complete a confirmation or allow a compaction."""
         self.peer_holds(peer, report.entries)
         self._reports.on_report(peer, report)
+        for stream in dict.fromkeys(entry.stream for entry in report.entries):
+            replica = self._replicas.get(stream)
+            # Each confirmed write brings a report, and must not cost another commit.
+            if replica is not None and (isinstance(report, DurableAsk) or not report.number):
+                self._reports.store(peer, replica)
         self.confirmations.settle()
         self._upkeep.compact_all()
 
@@ -568,6 +578,7 @@ class Spaces:
         """Notify the parts that the counted members may have changed, and that some ``came`` online."""
         self._member_count = 1 + len(self.quorum.counted())
         self.writers.members_changed(list(came))
+        self._backlogs.members(list(came))
         self._reports.members(came)
         self.repairs.members(came)
         self.holders.members_changed()

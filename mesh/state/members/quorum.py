@@ -360,6 +360,11 @@ class Quorum:
         remaining = {*present, *disks, *self.counted(), *self.former.names()} - {self._services.identity.id}
         return sorted(filter(self.is_older, remaining))
 
+    def disks(self) -> list[NodeId]:
+        """Return the other members with a disk that are not retired, however long they have been offline."""
+        listed = (node for node, status in self._members.items() if status.durable and not self._is_retired(node))
+        return sorted({*listed, *self.former.names()})
+
     def stopped_disks(self) -> list[NodeId]:
         """Return the members with a disk that have left, and are not retired."""
         left = (member.node for member in self._members.values() if member.durable and member.state == "left")

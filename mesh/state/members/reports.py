@@ -10,6 +10,8 @@ carries its sender's own report, so two members exchange one pair of messages pe
 While no compaction results, the pause doubles up to ``durable_slow_s``. No request is sent while the last report of an
 absent member allows no compaction, until the logs are too long to wait for that member. From then on, a member
 that is online but stores nothing new, as with a full disk, is stalled: for compaction it counts as absent.
+
+Around a read-only hub, absent members are awaited for longer (``backlogs.py``).
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from mesh.base.messages import Durable, DurableAsk, Have
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base.services import Services
+from mesh.state.members.backlogs import Backlogs
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.compaction.compactor import is_overdue, is_urgent
 from mesh.state.replica.model.log import Log
@@ -38,12 +41,14 @@ class Reports:
         self,
         services: Services,
         quorum: Quorum,
+        backlogs: Backlogs,
         log_of: Callable[[Slot], Log | None],
         counted: Callable[[str], list[NodeId]],
     ) -> None:
         self.counted = counted  # the other members that count for a stream
         self._services = services
         self._quorum = quorum
+        self._backlogs = backlogs
         self._log_of = log_of
         self._rng = services.env.rng("reports")
         self._known: dict[NodeId, dict[Slot, Head]] = {}  # what each member has reported
@@ -70,6 +75,10 @@ class Reports:
                     self._forget_stall(peer, entry.stream)
                 known[slot] = Head(entry.seq, entry.head)
                 self._heard[peer, entry.stream] = now
+
+    def store(self, peer: NodeId, replica: Replica) -> None:
+        """Keep the last report of ``peer`` for the time when it is offline, if this node keeps frames for it."""
+        self._backlogs.on_report(peer, replica, self._known.get(peer, {}))
 
     def has(self, node: NodeId, slot: Slot, seq: int) -> bool:
         """Whether ``node`` has reported that its disk has ``slot`` up to ``seq``."""
@@ -112,7 +121,13 @@ class Reports:
         """
         if self._keeps_frames(replica):
             return {}
-        known = [self._known.get(node, {}) for node in self._awaited(replica)]
+        dependents = self._backlogs.awaited(replica)
+        # For an absent member the stored report is enough, which may be from an earlier run.
+        stored = {node for node in dependents if not self._quorum.is_present(node)}
+        known = [
+            self._backlogs.heads(node, replica) if node in stored else self._known.get(node, {})
+            for node in dict.fromkeys((*self._awaited(replica), *dependents))
+        ]
         cut: dict[Origin, Head] = {}
         for log in replica.logs.values():
             heads = [report.get(log.slot) for report in known]
@@ -190,15 +205,24 @@ class Reports:
             return
         logs = [log for log in replica.logs.values() if log.saved.seq > log.floor.seq]
         awaited = self._awaited(replica)
-        can_compact = all(self._quorum.is_present(node) or self._allows(node, logs) for node in awaited)
+        dependents = self._backlogs.awaited(replica)
+        absent = [node for node in (*awaited, *dependents) if not self._quorum.is_present(node)]
+        can_compact = all(self._allows(node, logs) for node in absent)
         poll.pause_ns = min(2 * poll.pause_ns, int(self._services.config.durable_slow_s * SECOND))
-        if can_compact and logs and not self._keeps_frames(replica):
+        if logs and not self._keeps_frames(replica):
             # Stalled members are asked too, since only a report shows that they have recovered.
             for node in filter(self._quorum.is_present, self.counted(replica.name)):
-                if not all(self.has(node, log.slot, log.saved.seq) for log in logs):
+                is_wanted = can_compact or (node in dependents and self._is_report_due(node, poll))
+                if is_wanted and not all(self.has(node, log.slot, log.saved.seq) for log in logs):
                     self._ask(node, replica, logs)
                     self._watch_for_stall(node, poll)
         self._arm(poll, int(self._rng.uniform(0.8, 1.2) * poll.pause_ns))
+
+    def _is_report_due(self, node: NodeId, poll: _Poll) -> bool:
+        """Whether to ask ``node`` although nothing can be compacted now: it may be offline when the others return."""
+        config = self._services.config
+        is_recent = poll.pause_ns < int(config.durable_slow_s * SECOND)  # a poll begins anew when a member returns
+        return is_recent or self._backlogs.size([node], poll.replica) >= config.absent_log_bytes_max
 
     def _ask(self, node: NodeId, replica: Replica, logs: Sequence[Log]) -> None:
         """Ask ``node`` for a report, unless it has just sent one."""

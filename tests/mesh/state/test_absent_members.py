@@ -107,7 +107,9 @@ def test_a_revocation_on_the_larger_side_undoes_any_amount_of_writes_on_the_othe
             world.run_for(30.0)
             world.revoke("thief", at=larger[0])
             count(world, [larger[0], uninformed, thief], 60)
-            assert max(map(log_bytes, larger)) < 2 * BOUND
+            *writers, reader = larger
+            assert max(map(log_bytes, writers)) < 2 * BOUND
+            assert log_bytes(reader) > 2 * BOUND  # the absent writer would refuse its snapshot
         agree(world, [*larger, uninformed])
         assert uninformed.node.space().value == {"a": 60, "d": 60, "thief": 3}
 

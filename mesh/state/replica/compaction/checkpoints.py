@@ -33,6 +33,11 @@ def are_used(state: SpaceState) -> bool:
 def take(state: SpaceState, *, with_unpaged: bool = False) -> Deciding[PendingCompaction | None]:
     """Take a checkpoint for the next compaction. Returns ``None`` if the document does not match its logs now."""
     yield Seal()
+    return take_sealed(state, with_unpaged=with_unpaged)
+
+
+def take_sealed(state: SpaceState, *, with_unpaged: bool = False) -> PendingCompaction | None:
+    """Like ``take``, for a document that has no unsigned writes."""
     heads = {log.actor: log.head.seq for log in state.logs.values() if log.head.seq}
     if state.is_stale or state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **heads}:
         return None

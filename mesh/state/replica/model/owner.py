@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 
 from mesh.base.messages import LinkMessage
@@ -23,5 +23,6 @@ class ReplicaOwner:
     # What it asks about other members.
     awaited: Container[Slot]  # a live view of the logs that a member wants confirmed
     count_holders: Callable[[str], int]  # how many members hold a stream, including this node
+    backlog_starts: Callable[[str], Mapping[Origin, int]]  # see ``Backlogs.starts``
     has_ended: Callable[[Origin], bool]  # whether the writer is a visitor that has ended
     name_of: Callable[[NodeId], str]  # also of a member that is known only from disk

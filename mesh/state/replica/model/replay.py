@@ -37,13 +37,22 @@ class Replay:
         self, logs: Mapping[Origin, Iterable[SignedFrame]], on_applied: Callable[[SignedFrame], None] | None = None
     ) -> Iterator[SignedFrame]:
         """Apply what can be applied. Returns the frames that lack a dependency or break the order of their log."""
+        return chain(*self.run_up_to(None, logs, on_applied).values())
+
+    def run_up_to(
+        self,
+        ends: Mapping[Origin, int] | None,
+        logs: Mapping[Origin, Iterable[SignedFrame]],
+        on_applied: Callable[[SignedFrame], None] | None,
+    ) -> dict[Origin, Iterator[SignedFrame]]:
+        """Like ``run``, but apply nothing beyond ``ends``, if they are given. Returns the rest of each log."""
         rests = {origin: iter(frames) for origin, frames in logs.items()}  # read as they are needed
         fronts = {origin: next(rest, None) for origin, rest in rests.items()}
         has_progressed = True
         while has_progressed:
             has_progressed = False
             for origin, frame in fronts.items():
-                while frame is not None:
+                while frame is not None and (ends is None or frame.last <= ends.get(origin, 0)):
                     if frame.last > self.seqs.get(str(origin), 0):  # else it is in the document already
                         if not self._apply(frame):
                             break
@@ -53,7 +62,7 @@ class Replay:
                             on_applied(frame)
                     frame = next(rests[origin], None)
                 fronts[origin] = frame
-        return chain(*(chain([frame], rests[origin]) for origin, frame in fronts.items() if frame is not None))
+        return {origin: chain([frame], rests[origin]) for origin, frame in fronts.items() if frame is not None}
 
     def _apply(self, frame: SignedFrame) -> bool:
         actor = str(frame.origin)
