@@ -475,6 +475,9 @@ class Spaces:
             return None  # this would drop the space, and a reader may have named it
         return self._replica(stream)
 
+    def needs_writer(self, stream: str) -> bool:
+        return self._authorization is not None and self._authorization.needs_writer(stream)
+
     def delete(self, stream: str) -> None:
         """Remove this node's copy. Until that is on disk, a new replica reads an empty disk."""
 

@@ -59,6 +59,7 @@ class LocalReplicas(Protocol):
     def delete(self, stream: str, /) -> None: ...
     def is_open(self, name: str, /) -> bool: ...
     def is_dropped(self, stream: str, /) -> bool: ...
+    def needs_writer(self, stream: str, /) -> bool: ...
     def peer_holds(self, peer: NodeId, entries: Iterable[Have], /) -> None: ...
     def holders_changed(self, holding: Holding, /) -> None: ...
 
@@ -378,18 +379,23 @@ class Holders:
         raise self.explained(SpaceNotReady(replica.title, missing, network.table.name_of), replica.name)
 
     def explained(self, error: SpaceNotReady, stream: str) -> SpaceNotReady:
-        """Return ``error``, which now names the progress of a running fetch, or else an unreached mesh."""
+        """Return ``error``, which now names the progress of a running fetch, offline writers, or an unreached mesh."""
         network = self._services.network
         fetch = self._copies.fetches.running(stream)
         senders = [node for node in error.missing if network.table.is_present(node)]
+        remedy = "Wait again, or give a longer timeout"
         if fetch is not None:
             source = network.table.name_of(fetch.peer)
             progress = f"{fetch.done_bytes:,} of {fetch.total_bytes:,} bytes have arrived from {source}"
+        elif self._copies.needs_writer(stream) and (writers := self.offline_sources.writers_of(error.space)):
+            progress = (
+                f"a read-only member has compacted them, so a writer must send them. These are offline: {writers}"
+            )
+            remedy = "Start one that has the values while this node runs"
         elif senders and len(senders) == len(error.missing) and network.lacks(stream):
             progress = f"it is being fetched from {', '.join(map(network.table.name_of, senders))}"
         else:
             return network.joining.explained(error)
-        remedy = "Wait again, or give a longer timeout"
         error.args = (f"space {error.space!r} is not ready, and may lack values: {progress}. {remedy}",)
         return error
 

@@ -2,11 +2,13 @@
 
 No directory lists private spaces, so a node cannot tell a new one from one that it has not fetched. It must not wait,
 since the others may never return. It warns instead.
+
+It also names the offline writers of a space that only a writer can send.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum
@@ -50,6 +52,19 @@ class OfflineSources:
                 rows.append({"kind": "empty-namespace", "namespace": namespace, "offline": names})
         return rows
 
+    def writers_of(self, title: str) -> str:
+        """List the offline members that may have a disk, and whose snapshot of that space is trusted."""
+        rights = self._services.rights
+        assert rights is not None
+        table = self._services.network.table
+        names = set()
+        for node, invitee in rights.trust.invitees.items():
+            member = table.get(node)
+            is_offline_disk = member is None or (member.record.durable and not member.state.is_present)
+            if is_offline_disk and rights.vouches(node, title) and not self._quorum.is_retired(node):
+                names.add(invitee.label)
+        return _shown(names)
+
     def _names(self, namespace: str) -> str:
         """List the other authorized members that may have a disk, if all of them are offline."""
         trust = self._services.trust
@@ -69,4 +84,8 @@ class OfflineSources:
             if not self._quorum.is_retired(node):
                 # A node that joined after this member had stopped knows it only by its invitation.
                 names.append(trust.invitees[node].label)
-        return ", ".join(sorted(names)[:NAMES_SHOWN]) + (" …" if len(names) > NAMES_SHOWN else "")
+        return _shown(names)
+
+
+def _shown(names: Collection[str]) -> str:
+    return ", ".join(sorted(names)[:NAMES_SHOWN]) + (" …" if len(names) > NAMES_SHOWN else "")

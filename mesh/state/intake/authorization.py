@@ -11,13 +11,13 @@ from mesh.protocol.generations import Generations, read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.rights import OWN_ENTRIES, WriteRights, is_own_entry
 from mesh.state.base.services import Services
-from mesh.state.intake.distant_writers import DistantWriters
+from mesh.state.intake.distant_writers import STREAMS_MAX, DistantWriters
 from mesh.state.replica.model.replay import changes_of
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import SECOND
 from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import NodeId, Origin
 from mesh.trust.notice import Notice
 
 HELD_BACK_NS = 15 * SECOND  # guess: by then a command has signed its cutoff, and the statement has arrived
@@ -46,6 +46,8 @@ class Authorization:
         self._present = present  # returns the other members that are online
         self._linked = linked
         self._distant = DistantWriters(services)
+        # This node's position in the missing logs of each stream, when it last refused a reader's snapshot.
+        self._refused_at: BoundedDict[str, dict[Origin, int]] = BoundedDict(STREAMS_MAX)
         self._rng = services.env.rng("authorization")
         self._notices: BoundedDict[Notice, int] = BoundedDict(NOTICES_MAX)  # when each expires, in monotonic ns
         self._held_back: list[Notice] = []  # the notices that may not have expired
@@ -98,10 +100,17 @@ class Authorization:
         writers = self._writers(stream)
         distant = [writer for writer in writers if writer not in self._linked]
         missing = self._services.network.missing_logs(stream, writers)
+        self._refused_at.set_newest(stream, missing)
         if not distant or not missing:
             return False
         self._distant.fetch(stream, distant, missing)
         return True
+
+    def needs_writer(self, stream: str) -> bool:
+        """Whether a log that only readers offer has not grown since a reader's snapshot was refused."""
+        refused_at = self._refused_at.get(stream) or {}
+        missing = self._services.network.missing_logs(stream, self._writers(stream))
+        return any(refused_at.get(origin) == seq for origin, seq in missing.items())
 
     def _writers(self, stream: str) -> list[NodeId]:
         title, _ = read_stream(stream)
