@@ -32,7 +32,6 @@ from mesh.extensions.tasks.execution import outcomes
 from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Finally, Phase, StateRecorder
 from mesh.extensions.tasks.execution.call_order import CallOrder
 from mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
-from mesh.extensions.tasks.execution.cleanup_replay import Repeat
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.pace import SAME_MS
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
@@ -85,7 +84,7 @@ class AttemptListener(Protocol):
 class RunningAttempt:
     """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
-    ``code`` is the fingerprint of the function. ``repeat`` makes it a further attempt for a clean-up.
+    ``code`` is the fingerprint of the function. ``first`` is the attempt after which the clean-up needs a second one.
     """
 
     def __init__(
@@ -98,7 +97,7 @@ class RunningAttempt:
         code: Fingerprint,
         new_leases: Callable[[RunningAttempt], AttemptLeases],
         listener: AttemptListener | None = None,
-        repeat: Repeat | None = None,
+        first: RunningAttempt | None = None,
     ) -> None:
         status = own.journal.status
         self.own = own
@@ -127,7 +126,7 @@ class RunningAttempt:
         self.why: Interruption | None = None  # once it is interrupted, what the function returns is no result
         self.end = AttemptEnd(status)
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
-        self.cleanup: Cleanup = Cleanup(self, repeat)
+        self.cleanup: Cleanup = Cleanup(self, None if first is None else first.cleanup)
         self.phase = Phase.RUNNING if self.cleanup.replay.since is None else Phase.REPLAYING
         self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
         self.must_replay = False  # see ``replay_soon``

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
-from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay, Repeat
+from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Interruption, Operation
 from mesh.extensions.tasks.execution.scheduler import Scheduler
@@ -51,14 +51,14 @@ class Interruptible(Protocol):
 
 
 class Cleanup:
-    """The clean-up of one attempt. ``repeat`` is set if an earlier attempt may have missed a part of it."""
+    """The clean-up of one attempt. If that takes a second attempt, ``first`` is the clean-up of the first."""
 
-    def __init__(self, attempt: Interruptible, repeat: Repeat | None) -> None:
+    def __init__(self, attempt: Interruptible, first: Cleanup | None) -> None:
         # A cycle of references would keep each attempt in memory until the garbage collector runs.
         self._attempt: Interruptible = weakref.proxy(attempt)
         self._own = attempt.own
         self._loop = asyncio.get_running_loop()
-        self.replay: CleanupReplay = CleanupReplay(self._status, self._loop.time(), repeat)
+        self.replay: CleanupReplay = CleanupReplay(self._status, self._loop.time(), first.replay if first else None)
         self._idle_limit: TimeLimits | None = None  # for the time outside of calls
         self._end_timer: asyncio.TimerHandle | None = None  # limits the replay, and then the interrupted function
         self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,

@@ -7,16 +7,11 @@ The call in which a cancel arrives may be in a ``finally`` block already, which 
 likely if the call handles an error, or follows a shielded ``once``: one that was running at the cancel and was allowed
 to finish. So a second attempt is interrupted earlier: before that error, or in that ``once``. If its clean-up comes to
 the same call, it continues from there.
-
-A cancel also withdraws a ``once`` that still waits for a provider. That may be a charge, which must not follow, or a
-refund in a ``finally`` block, which must. Only the function can tell: it is interrupted in one earlier call after the
-other, and the ``once`` runs if one of those clean-ups calls it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Iterable
 
 from mesh.extensions.tasks.execution.position import ReplayPosition
 from mesh.extensions.tasks.execution.replay import Interruption, Operation
@@ -26,23 +21,12 @@ from mesh.extensions.tasks.journal.status import Status
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long,
 NEW_WORK_S = 0.1  # or for this long once a branch has come to new work
-EARLIER_CALLS_MAX = (
-    4  # in the search for a withdrawn ``once``. Each costs a replay; guess: ``finally`` blocks are short
-)
-
-
-class Repeat(NamedTuple):
-    """Describes a further attempt for the clean-up."""
-
-    stop_at: str  # it is interrupted in this call; if that is "", before the first outcome that followed the cancel
-    awaited_calls: frozenset[str]  # it does no new work unless its clean-up comes to one of these
-    is_search: bool = False  # for a withdrawn ``once``
 
 
 class CleanupReplay:
-    """Tracks the replay of an attempt from the loop time ``now``. ``repeat`` is None for a first attempt."""
+    """Tracks the replay of an attempt from the loop time ``now``. A second attempt is given the ``first``."""
 
-    def __init__(self, status: Status, now: float, repeat: Repeat | None) -> None:
+    def __init__(self, status: Status, now: float, first: CleanupReplay | None) -> None:
         is_overdue = status.retry.overdue is not None
         # From this loop time on, the attempt only replays and cleans up.
         self.since = now if is_overdue or status.request.do == "cancel" else None
@@ -55,13 +39,12 @@ class CleanupReplay:
         self.shielded = ""  # a ``once`` whose result the function has got after a cancel
         self.interrupted_handler = False  # one of ``_interrupted_calls`` was handling an error
         self._interrupted_calls: set[str] = set()  # those that the cancel has hit, perhaps in a ``finally`` block
-        self.withdrawn: set[str] = set()  # each ``once`` that the cancel has ended before a provider accepted it
-        self._ordinary_calls: list[str] = []  # those that were not handling an error, in their order
+        self._before_error = ""  # the last call that was not handling an error
 
         # What this attempt knows of the first.
-        self._is_second = repeat is not None
-        self.awaited_calls = set() if repeat is None else set(repeat.awaited_calls)  # one begins the clean-up
-        self._stop_at = "" if repeat is None else repeat.stop_at
+        self._is_second = first is not None
+        self.awaited_calls = set() if first is None else set(first._interrupted_calls)  # one begins the clean-up
+        self._stop_at = first._before_error if first is not None and first.interrupted_handler else ""
 
     def on_call(self, operation: Operation, *, is_interrupted: bool) -> None:
         """Note that the function begins ``operation``."""
@@ -73,7 +56,7 @@ class CleanupReplay:
         if self.shielded and not operation.is_cleanup and not name.startswith(TIMER):
             self._interrupted_calls.add(name)
         if not is_interrupted and not operation.handles_error:
-            self._ordinary_calls.append(name)
+            self._before_error = name
 
     def on_cancel(self, open_calls: Iterable[Operation]) -> None:
         """Note that the cancel arrives in these calls."""
@@ -117,22 +100,9 @@ class CleanupReplay:
         is_early = self.awaited_calls and name and name not in status.outcomes
         return not is_early
 
-    def repeats(self, why: Interruption | None, status: Status) -> Iterator[Repeat]:
-        """Yield the attempts that have to follow this first one. Make each before asking for the next."""
-        if self._needs_second(why, status):
-            before_error = self._ordinary_calls[-1] if self.interrupted_handler and self._ordinary_calls else ""
-            yield Repeat(before_error, frozenset(self._interrupted_calls))
-        if why != "canceled" or not self.withdrawn:
-            return
-        finished = [name for name in self._ordinary_calls if name in status.outcomes]
-        for name in reversed(finished[-EARLIER_CALLS_MAX:]):
-            missing = frozenset(self.withdrawn - status.onces.begun)
-            if missing and not status.request.is_forced:
-                yield Repeat(name, missing, is_search=True)
-
-    def _needs_second(self, why: Interruption | None, status: Status) -> bool:
+    def needs_second(self, why: Interruption | None, status: Status) -> bool:
         """Whether a clean-up may have been missed: by entering ``finally``, or returning after a shielded ``once``."""
-        if status.request.is_forced:
+        if self._is_second or status.request.is_forced:
             return False
         if why is None:
             # A function with undos needs no ``except`` to be undone, so its return stands.

@@ -21,6 +21,7 @@ from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.execution import operations
 from mesh.extensions.tasks.execution.attempt import STEP, AttemptLeases, RunningAttempt
 from mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
+from mesh.extensions.tasks.execution.call_sites import current_site
 from mesh.extensions.tasks.execution.child_handle import ChildHandle
 from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.forgotten import Answer
@@ -29,7 +30,7 @@ from mesh.extensions.tasks.execution.names import SleepSite, site_of
 from mesh.extensions.tasks.execution.progress import ProgressReports
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.signals import Receive
-from mesh.extensions.tasks.execution.step import Step
+from mesh.extensions.tasks.execution.step import Step, node_method
 from mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
 from mesh.extensions.tasks.execution.undo import record_undo
 from mesh.extensions.tasks.journal import submission, values
@@ -588,8 +589,15 @@ class TaskContext(BaseTaskContext, Steps):
                 f"{name!r:.80}, {function!r:.80}"
             )
 
+        # Any other function may have had an effect before its call is refused.
+        can_withdraw = is_once and node_method(function) == "call"
+        origins = self._attempt.scheduler.origins
+        called_at = current_site(origins) if can_withdraw else None
+
         def work(operation: Operation) -> Pending:
-            return Step(self._attempt, operation, function, arguments, named, policy).result(is_once=is_once)
+            # The call may be awaited in another place.
+            sites = (called_at, current_site(origins)) if can_withdraw else ()
+            return Step(self._attempt, operation, function, arguments, named, policy, sites).result(is_once=is_once)
 
         call = once_call(function, arguments, named) if is_once else None
         return self._operate(name, work, (arguments, named), call)

@@ -31,7 +31,6 @@ from mesh.extensions.tasks.execution.arguments import read_arguments
 from mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIND_S, RunningAttempt
 from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
 from mesh.extensions.tasks.execution.cleanup import CLEANUP_MAX_S, CLEANUP_S
-from mesh.extensions.tasks.execution.cleanup_replay import Repeat
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.parking import Parking
@@ -421,35 +420,10 @@ class TaskRun:
             await self._wait_for_keepers(self.own.write(failed))
             self.metrics.retries += 1
 
-    async def _attempt(self, function: TaskFunction, arguments: bytes) -> AttemptFailed | Ended | Released:
-        """Call the function, and again if its clean-up needs that. Return what that means for the task."""
-        first = await self._call_function(function, arguments)
-        if not isinstance(first, RunningAttempt):
-            return first
-        last = first
-        for repeat in first.cleanup.replay.repeats(first.why, self.status):
-            attempt = await self._call_function(function, arguments, repeat)
-            if not isinstance(attempt, RunningAttempt):
-                return attempt
-            if attempt.why == "moved":
-                return self._judge(function, attempt)
-            if repeat.is_search and repeat.awaited_calls.isdisjoint(self.status.onces.begun):
-                # It has done no work, and its errors come from a path that the task did not take.
-                continue
-            attempt.end.cleanups += last.end.cleanups
-            attempt.end.interrupted = first.end.interrupted
-            last = attempt
-        if last is not first:
-            return self._canceled(last, end_notes.note_of_both(first, last))
-        skipped = first.calls.replay_check.describe_skipped() if first.why is None and first.has_calls else ""
-        if skipped:
-            log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
-        return self._judge(function, first)
-
-    async def _call_function(
-        self, function: TaskFunction, arguments: bytes, repeat: Repeat | None = None
-    ) -> RunningAttempt | Ended | Released:
-        """Call the function once, and return the attempt. Return the last entry instead if the run has to end."""
+    async def _attempt(
+        self, function: TaskFunction, arguments: bytes, first: RunningAttempt | None = None
+    ) -> AttemptFailed | Ended | Released:
+        """Call the function once, and return what that means for the task. ``first`` is as for ``RunningAttempt``."""
         own = self.own
         checkpoint = None if self.status.is_bare else self.status.checkpoint.stored
         try:
@@ -472,7 +446,7 @@ class TaskRun:
             code=function.code,
             new_leases=new_leases,
             listener=self,
-            repeat=repeat,
+            first=first,
         )
         self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
@@ -480,7 +454,7 @@ class TaskRun:
         try:
             # Each attempt decodes its own arguments, since the last one may have changed them in place.
             named = function.parameters.read(values.decode(arguments), context)
-            await attempt.run(function.call, named)
+            main = await attempt.run(function.call, named)
         finally:
             self.metrics.processing_time.observe(self._context.clock() - began)
             self.attempt = None
@@ -491,7 +465,16 @@ class TaskRun:
             raise asyncio.CancelledError
         if attempt.has_calls and attempt.calls.replay_check.differences and attempt.why != "canceled":
             return await self._release_for_differences(attempt)
-        return attempt
+        if attempt.cleanup.replay.needs_second(attempt.why, self.status):
+            return await self._attempt(function, arguments, attempt)
+        if first is not None and attempt.why != "moved":
+            attempt.end.cleanups += first.end.cleanups
+            attempt.end.interrupted = first.end.interrupted
+            return self._canceled(attempt, end_notes.note_of_both(first, attempt))
+        skipped = attempt.calls.replay_check.describe_skipped() if attempt.why is None and attempt.has_calls else ""
+        if skipped:
+            log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
+        return self._judge(function, attempt, main)
 
     async def _release_for_differences(self, attempt: RunningAttempt) -> Released:
         """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
@@ -529,10 +512,10 @@ class TaskRun:
 
     # -- verdicts ----------------------------------------------------------------------------------------------------
 
-    def _judge(self, function: TaskFunction, attempt: RunningAttempt) -> AttemptFailed | Ended | Released:
-        """Return the entry that follows from an attempt."""
-        main = attempt.main
-        assert main is not None
+    def _judge(
+        self, function: TaskFunction, attempt: RunningAttempt, main: asyncio.Task[Any]
+    ) -> AttemptFailed | Ended | Released:
+        """Return the entry that follows from an attempt. ``main`` has called its function."""
         now_ms = self._context.now_ms()
         # Interruptions come first: a function may catch the cancel, and what it returns then is not a result.
         if attempt.why == "canceled":

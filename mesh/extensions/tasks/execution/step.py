@@ -19,6 +19,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.function_threads import call_as_simulated_process
 from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
+from mesh.extensions.tasks.execution.call_sites import CallSite
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
 from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, outcome_of, read_value, require_kind
 from mesh.extensions.tasks.execution.outcomes import deliver
@@ -66,7 +67,7 @@ def _warn_of_retry_for(task: str) -> None:
     )
 
 
-def _node_method(function: Callable[..., Any]) -> str:
+def node_method(function: Callable[..., Any]) -> str:
     """Return the name of the method of a node or namespace that ``function`` is, or "" for any other function."""
     # The method of a blocking node is a ``partial`` too, which has the name of what it wraps.
     while isinstance(function, partial) and not hasattr(function, "__wrapped__"):
@@ -79,7 +80,7 @@ class _Withdrawn(Exception):
 
 
 class Step:
-    """One call of ``step`` or ``once``."""
+    """One call of ``step`` or ``once``. Only a ``once`` of ``node.call`` has ``sites``, and can be withdrawn."""
 
     def __init__(
         self,
@@ -89,17 +90,19 @@ class Step:
         arguments: Sequence[Any],
         named: Mapping[str, Any],
         policy: Policy,
+        sites: Sequence[CallSite | None] = (),
     ) -> None:
         self._attempt = attempt
         self._operation = operation
         self._name = operation.name
         self._policy = policy
+        self._sites = sites
         self._arguments = arguments
         self._named = named
         self._wanted = values.result_type(function)
         if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
             returns = named["returns"]
-            self._wanted = GenericAlias(list, returns) if _node_method(function) == "call_each" else returns
+            self._wanted = GenericAlias(list, returns) if node_method(function) == "call_each" else returns
         if self._wanted is Unresolved:
             _warn_unresolved(getattr(function, "__qualname__", "a step"))
         self._function = function
@@ -304,13 +307,14 @@ class Step:
             await self._withdraw()
         return await self._record()
 
-    def _may_withdraw(self) -> bool:
-        """Return whether a cancel may end this call for as long as all its requests are refused."""
+    def should_withdraw(self) -> bool:
+        """Return whether this ``once``, all of whose requests were refused, has to end now."""
         operation = self._operation
-        if not operation.is_once or operation.parent is not None or operation.is_cleanup or operation.handles_error:
+        if not operation.is_once or operation.parent is not None or operation.is_cleanup:
             return False
-        # Any other function may have had an effect before it made the call.
-        return _node_method(self._function) == "call"
+        if self._attempt.status.request.do != "cancel":
+            return False
+        return not operation.handles_error and all(site is not None and site.is_ordinary_work() for site in self._sites)
 
     async def _withdraw(self) -> None:
         """Record that the ``once`` has not run, and wait for the task's interruption. This never returns."""
@@ -323,7 +327,6 @@ class Step:
         await attempt.write(operation, Cleared(self._name, "start"))
         # The interruption has waited until now, since a clean-up that makes this call would have found it uncertain.
         operation.has_run_once = False
-        attempt.cleanup.replay.withdrawn.add(self._name)
         await attempt.cleanup.stop_for_cancel(operation)
 
     async def _commit_start(self) -> None:
@@ -410,7 +413,7 @@ class Step:
             # The timeout of an enclosing step waits for a ``once``.
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
-            on_all_refused=partial(_withdraw_if_canceled, attempt) if self._may_withdraw() else None,
+            on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._sites else None,
         )
 
     def _encode(self, value: Any) -> None:
@@ -563,9 +566,9 @@ class Step:
         return None
 
 
-def _withdraw_if_canceled(reference: weakref.ref[RunningAttempt]) -> None:
-    attempt = reference()
-    if attempt is not None and attempt.status.request.do == "cancel":
+def _on_all_refused(reference: weakref.ref[Step]) -> None:
+    step = reference()
+    if step is not None and step.should_withdraw():
         raise _Withdrawn
 
 

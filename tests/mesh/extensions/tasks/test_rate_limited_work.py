@@ -189,7 +189,7 @@ def test_all_work_completes_and_no_canceled_order_stays_charged(seed):
     [
         (Slots, "pause", "'ask' was lost"),
         (RateLimits, "pause", "was lost"),
-        (Step, "_may_withdraw", "charged after its cancel"),
+        (Step, "should_withdraw", "charged after its cancel"),
     ],
 )
 def test_the_ledger_shows_a_missing_mechanism(monkeypatch, owner, method, complaint):

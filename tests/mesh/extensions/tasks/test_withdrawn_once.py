@@ -1,7 +1,8 @@
 """A cancel ends a `once` that waits for a busy agent, unless that call is a part of other work or of the clean-up."""
 
 import asyncio
-from contextlib import suppress
+import runpy
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -88,6 +89,23 @@ async def after_a_swallowed_cancel(ctx: TaskContext):
     await book(ctx, "charge")
 
 
+async def in_the_bodies_of_try_and_with(ctx: TaskContext):
+    try:
+        async with asyncio.timeout(60):
+            await book(ctx, "charge")
+    except Exception:
+        await book(ctx, "apology")
+        raise
+
+
+async def in_nested_branches(ctx: TaskContext):
+    async def pay():
+        await asyncio.wait_for(book(ctx, "charge"), 60)
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(pay())
+
+
 @pytest.mark.parametrize(
     "function",
     [
@@ -96,6 +114,8 @@ async def after_a_swallowed_cancel(ctx: TaskContext):
         plain_function,
         partial_of_a_namespace,
         in_parallel,
+        in_the_bodies_of_try_and_with,
+        in_nested_branches,
         after_a_handler_that_does_not_apply,
         after_a_swallowed_cancel,
     ],
@@ -138,6 +158,55 @@ async def late_in_finally(ctx: TaskContext):
         await book(ctx, "refund")
 
 
+async def refund(ctx):
+    await book(ctx, "refund")
+
+
+async def in_a_branch_of_finally(ctx: TaskContext):
+    try:
+        pass
+    finally:
+        branch = asyncio.gather(asyncio.wait_for(refund(ctx), 60))
+    await branch
+
+
+async def in_a_branch_that_finally_awaits(ctx: TaskContext):
+    try:
+        branch = asyncio.create_task(refund(ctx))
+    finally:
+        await branch
+
+
+async def in_a_branch_of_unknown_origin(ctx: TaskContext):
+    await asyncio.Task(refund(ctx))
+
+
+async def awaited_in_finally(ctx: TaskContext):
+    try:
+        call = book(ctx, "refund")
+    finally:
+        await call
+
+
+async def in_the_exit_of_a_with(ctx: TaskContext):
+    @asynccontextmanager
+    async def deposit():
+        yield
+        await refund(ctx)
+
+    async with (
+        asyncio.timeout(60),
+        deposit(),
+    ):
+        return await nap(ctx, "ride")
+
+
+async def in_an_exit_stack(ctx: TaskContext):
+    stack = AsyncExitStack()
+    stack.push_async_callback(refund, ctx)
+    await stack.aclose()
+
+
 async def in_a_handler(ctx: TaskContext):
     try:
         raise Fatal("a flat tyre")
@@ -166,6 +235,12 @@ async def in_a_function_with_other_effects(ctx: TaskContext):
         in_finally,
         in_finally_of_a_plain_function,
         late_in_finally,
+        in_a_branch_of_finally,
+        in_a_branch_that_finally_awaits,
+        in_a_branch_of_unknown_origin,
+        awaited_in_finally,
+        in_the_exit_of_a_with,
+        in_an_exit_stack,
         in_a_handler,
         in_a_step,
         in_a_function_with_other_effects,
@@ -191,7 +266,7 @@ def test_parallel_branches_keep_their_refunds():
     assert (sorted(ledger), status.is_final) == (["bike", "helmet"], True)
 
 
-def test_a_finally_block_may_see_that_its_try_block_was_interrupted():
+def test_a_finally_block_sees_that_its_try_block_has_finished():
     async def order(ctx: TaskContext):
         outcome = "interrupted"
         try:
@@ -201,7 +276,7 @@ def test_a_finally_block_may_see_that_its_try_block_was_interrupted():
             await ctx.once("report", shop.node.call, "book", outcome)
 
     ledger, status = cancel_at_a_busy_bank(order)
-    assert (ledger, status.is_final) == (["interrupted"], True)
+    assert (ledger, status.is_final) == (["done"], True)
 
 
 def test_a_local_capability_that_has_accepted_the_call_keeps_its_own_calls():
@@ -210,3 +285,42 @@ def test_a_local_capability_that_has_accepted_the_call_keeps_its_own_calls():
 
     ledger, _ = cancel_at_a_busy_bank(order)
     assert ledger == ["relayed"]
+
+
+def test_a_handler_of_the_cancel_refunds_only_what_was_charged():
+    async def order(ctx: TaskContext):
+        try:
+            await book(ctx, "charge")
+            await ctx.sleep(100)
+        except asyncio.CancelledError:
+            await refund(ctx)
+            raise
+
+    ledger, _ = cancel_at_a_busy_bank(order)
+    assert ledger == ["charge", "refund"]
+
+
+@pytest.mark.parametrize("change", ["none", "deleted", "moved", "broken"])
+def test_a_call_is_withdrawn_only_if_its_source_is_known(tmp_path, change):
+    source = "async def order(ctx: TaskContext):\n    await book(ctx, 'charge')\n"
+    file = tmp_path / "orders.py"
+    file.write_text(source)
+    order = runpy.run_path(str(file), {"TaskContext": TaskContext, "book": book})["order"]
+    if change == "deleted":
+        file.unlink()
+    else:
+        file.write_text({"none": "", "moved": "\n", "broken": "("}[change] + source)
+    ledger, _ = cancel_at_a_busy_bank(order)
+    assert ledger == ([] if change == "none" else ["charge"])
+
+
+def test_a_finally_block_around_the_definition_keeps_no_charge():
+    try:
+        pass
+    finally:
+
+        async def order(ctx: TaskContext):
+            await book(ctx, "charge")
+
+    ledger, _ = cancel_at_a_busy_bank(order)
+    assert ledger == []

@@ -1,0 +1,132 @@
+"""Finds out from the source whether a call belongs to a clean-up, which a cancel must not withdraw.
+
+A cancel withdraws a ``once`` that all agents have refused. That is right for a charge, but not for a release in a
+``finally`` block or the exit of a ``with``. If those were entered without an error, only the call stack shows them.
+A replay with an earlier interruption would find them too, but with other data: it rolls back where the task commits.
+
+So this module reads the caller's frames, as an exception to the rule. In any doubt the call is kept.
+"""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import linecache
+import sys
+import warnings
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from traceback import walk_stack
+from types import CodeType, FrameType
+from typing import Any, NamedTuple
+
+from mesh.core import function_threads
+from mesh.extensions.tasks.execution import blocked_loop
+from mesh.transport.tasks import awaiting_frames
+
+BRANCH_DEPTH_MAX = 32  # a branch that starts its own successor would otherwise keep all earlier ones in memory
+
+
+class CallSite(NamedTuple):
+    """The application's lines that have led to a call, and the asyncio tasks from which its branch descends."""
+
+    lines: tuple[tuple[CodeType, int], ...] = ()
+    parents: tuple[asyncio.Task[Any], ...] = ()
+
+    def is_ordinary_work(self) -> bool:
+        """Return whether the source shows that neither the call nor one of its parents is in a clean-up."""
+        waits = [line for parent in self.parents for line in _waiting_lines(parent)]
+        return all(_is_ordinary(code, line) for code, line in (*self.lines, *waits))
+
+
+def current_site(origins: Mapping[asyncio.Task[Any], CallSite]) -> CallSite | None:
+    """Return the caller's site, or None if it is unknown. ``origins`` has the sites that have created the branches."""
+    lines: list[tuple[CodeType, int]] = []
+    for frame, line in walk_stack(sys._getframe()):
+        if frame.f_globals is vars(function_threads):
+            # This frame has called the task's function.
+            return CallSite(tuple(lines))
+        if frame.f_globals is vars(blocked_loop):
+            # This one runs a branch.
+            branch = asyncio.current_task()
+            origin = None if branch is None else origins.get(branch)
+            return None if origin is None else CallSite((*lines, *origin.lines), origin.parents)
+        if _is_application(frame):
+            lines.append((frame.f_code, line))
+    return None
+
+
+def note_origin(branch: asyncio.Task[Any], origins: dict[asyncio.Task[Any], CallSite]) -> None:
+    """Keep the caller's site in ``origins`` while ``branch``, which it has just created, runs."""
+    parent = asyncio.current_task(branch.get_loop())
+    site = current_site(origins)
+    if parent is not None and site is not None and len(site.parents) < BRANCH_DEPTH_MAX:
+        origins[branch] = CallSite(site.lines, (parent, *site.parents))
+        branch.add_done_callback(origins.pop)
+
+
+def _is_application(frame: FrameType) -> bool:
+    return not str(frame.f_globals.get("__name__")).startswith(("mesh.", "asyncio."))
+
+
+def _waiting_lines(task: asyncio.Task[Any]) -> list[tuple[CodeType, int]]:
+    frames = list(awaiting_frames(task))
+    if frames and frames[-1].f_code is asyncio.TaskGroup.__aexit__.__code__:
+        # The exit of this ``with`` only waits for the work of its body.
+        del frames[-2:]
+    return [(frame.f_code, frame.f_lineno) for frame in frames if _is_application(frame)]
+
+
+def _is_ordinary(code: CodeType, line: int | None) -> bool:
+    if line is None or code.co_name in ("__exit__", "__aexit__"):
+        return False
+    linecache.checkcache(code.co_filename)
+    layouts, statements = _parse("".join(linecache.getlines(code.co_filename)))
+    # The file may have changed since it was loaded. It counts only if it still has this function at the same place.
+    if _layout(code) not in layouts:
+        return False
+    # A statement around the function's definition says nothing about its call.
+    return not any(line in _cleanup_lines(node) for node in statements if node.lineno >= code.co_firstlineno)
+
+
+@lru_cache(16)
+def _parse(source: str) -> tuple[set[object], list[ast.stmt]]:
+    """Return the layouts of a module's functions, and its statements."""
+    try:
+        with warnings.catch_warnings(action="ignore"):  # the import has shown them
+            tree = ast.parse(source)
+            functions = [compile(tree, "<source>", "exec", dont_inherit=True)]
+    except (SyntaxError, ValueError, RecursionError):
+        return set(), []
+    # The list grows in this loop.
+    for function in functions:
+        functions.extend(value for value in function.co_consts if isinstance(value, CodeType))
+    return set(map(_layout, functions)), [node for node in ast.walk(tree) if isinstance(node, ast.stmt)]
+
+
+def _layout(code: CodeType) -> object:
+    """Return a function's name, and the lines and columns of its expressions."""
+    return code.co_qualname, tuple(code.co_positions())
+
+
+def _cleanup_lines(node: ast.stmt) -> Iterator[int]:
+    if isinstance(node, ast.With | ast.AsyncWith):
+        # During the exit, the frame is on a line of the header.
+        yield from _lines(node, node.items[-1].context_expr)
+    elif isinstance(node, ast.Try | ast.TryStar):
+        if node.finalbody:
+            yield from _lines(node.finalbody[0], node)
+        if any(map(_catches_cancel, node.handlers)):
+            # The handler may refund a charge, which must then have been made.
+            yield from _lines(node, node.body[-1])
+
+
+def _catches_cancel(handler: ast.ExceptHandler) -> bool:
+    if handler.type is None:
+        return True
+    classes = handler.type.elts if isinstance(handler.type, ast.Tuple) else [handler.type]
+    return any(ast.unparse(kind).removeprefix("asyncio.") in ("CancelledError", "BaseException") for kind in classes)
+
+
+def _lines(first: ast.stmt, last: ast.stmt | ast.expr) -> range:
+    return range(first.lineno, (last.end_lineno or last.lineno) + 1)
