@@ -16,6 +16,7 @@ from msgspec import Raw
 
 from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
+from mesh.base.retry_hints import is_fatal
 from mesh.core.function_threads import call_as_simulated_process
 from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
@@ -182,6 +183,7 @@ class Step:
         loop = asyncio.get_running_loop()
         began = loop.time()
         failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
+        is_declined = last_try is None or last_try.is_declined
         if last_try is not None:
             now_ms = await attempt.own.clock.now_ms(first_ms, attempt.status.id)
             began = loop.time() - max(0, now_ms - first_ms) / 1000
@@ -203,11 +205,15 @@ class Step:
             error = self._error
             if error is None:
                 return await self._record()
-            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
+            # After any other error there may be a provider that will recover.
+            is_declined = is_declined and is_fatal(error)
+            pause_s = self._policy.pause_s(
+                error, failed, attempt.retries, loop.time() - began, attempt.own.rng, is_declined=is_declined
+            )
             if pause_s is None:
                 return await self._record()
             failed += 1
-            await self._record_failed_try(error, pause_s)
+            await self._record_failed_try(error, pause_s, is_declined=is_declined)
             await self._end_calls(error)
             attempt.calls.replay_check.expect_again(operation.names)
             attempt.calls.names.release(operation)
@@ -215,7 +221,7 @@ class Step:
             attempt.own.obey_rate_limit(error)
             await self._pause(pause_s)
 
-    async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
+    async def _record_failed_try(self, error: Exception, pause_s: float, *, is_declined: bool) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
         # Another node may continue from these times, so a wrong clock here must not enter them.
@@ -228,6 +234,7 @@ class Step:
             at_ms=self._began_ms + offset_ms,
             duration_ms=self._duration_ms,
             pause_ms=round(pause_s * 1000),
+            is_declined=is_declined,
         )
         await self._attempt.written(self._operation, own.write(entry))
 

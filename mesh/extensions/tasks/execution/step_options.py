@@ -11,7 +11,6 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
-from mesh.base.retry_hints import is_fatal
 from mesh.extensions.agents.task_function import RETRIES
 from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
 from mesh.transport.backoff import pause_after
@@ -36,11 +35,12 @@ class Policy:
     retry_for_s: float | None = None
 
     def pause_s(
-        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random
+        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random, *, is_declined: bool
     ) -> float | None:
         """Return the pause after ``error``, or None if no try follows.
 
-        ``failed`` tries have failed before it, and the first try began ``elapsed_s`` ago.
+        ``failed`` tries have failed before it, and the first try began ``elapsed_s`` ago. ``is_declined`` means that
+        all of them have met the ``Fatal`` of a capability.
         """
         default_retries = task_retries if self.retry_for_s is None else inf
         retries = default_retries if self.retries is None else self.retries
@@ -51,7 +51,7 @@ class Policy:
         if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
             return None
         # Waiting does not fix the ``Fatal`` of a capability. The ordinary tries remain, for other providers.
-        if self.retries is None and is_fatal(error) and failed >= max(task_retries, RETRIES):
+        if self.retries is None and is_declined and failed >= max(task_retries, RETRIES):
             return None
         pause_s = requested_pause_s(error)
         if pause_s is None:

@@ -226,6 +226,7 @@ class TryFailed(TimedEntry, frozen=True, tag="try"):
     at_ms: int
     duration_ms: int
     pause_ms: int
+    is_declined: bool = False  # this try and all earlier ones have met the ``Fatal`` of a capability
 
 
 class KeyAwaited(JournalEntry, frozen=True, tag="key awaited"):

@@ -11,7 +11,9 @@ from gossamer.sim import World
 from tests.test_docs import blocks
 
 
-def tries_of(error, *, call="step", is_remote=False, kill_at=None, outage_s=9999, task_retries=0, **options):
+def tries_of(
+    error, *, first_error=None, call="step", is_remote=False, kill_at=None, outage_s=9999, task_retries=0, **options
+):
     """Return the times of all tries against a service that raises ``error``, and the state of the task."""
     agent = Agent("worker")
     times = []
@@ -19,7 +21,7 @@ def tries_of(error, *, call="step", is_remote=False, kill_at=None, outage_s=9999
     async def service() -> None:
         times.append(world.now)
         if world.now - times[0] < outage_s:
-            raise error
+            raise first_error if first_error and len(times) == 1 else error
 
     async def call_service() -> None:
         await agent.node.call("service")
@@ -89,6 +91,38 @@ def test_the_longest_pause_of_a_group_counts_also_beyond_the_period():
 )
 def test_the_fatal_error_of_a_capability_leaves_only_the_ordinary_tries(options, times):
     assert tries_of(Fatal(), is_remote=True, retry_for=600, **options) == (times, "failed")
+
+
+@pytest.mark.parametrize("kill_at", [None, 2])
+def test_fatal_errors_end_the_period_only_if_no_try_has_failed_otherwise(kill_at):
+    options = {"is_remote": True, "retry_for": 600, "outage_s": 14, "kill_at": kill_at}
+    assert tries_of(Fatal(), **options) == ([0, 1, 3], "failed")
+    assert tries_of(Fatal(), first_error=OSError(), **options) == ([0, 1, 3, 7, 15], "completed")
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+@pytest.mark.parametrize("seed", range(3))
+def test_one_provider_with_a_wrong_key_ends_no_period(seed, recovers):
+    async def wrong_key() -> None:
+        raise Fatal("wrong key")
+
+    async def outage() -> None:
+        if world.now < ends:
+            raise OSError("503")
+
+    async def job(ctx: TaskContext) -> None:
+        await ctx.options(retry_for=600).step("ask", desk.node.call, "ask")
+
+    with World(seed=seed, skip_idle=True) as world:
+        desk, first, second = world.spawn(3)
+        ends = world.now + 20
+        first.node.add(Agent("model")).capability("ask")(wrong_key)
+        second.node.add(Agent("model")).capability("ask")(outage if recovers else wrong_key)
+        desk.node.add(Agent("desk")).task("job")(job)
+        world.run_for(2)
+        tasks = [world.run(desk.node.submit("job")) for _ in range(12)]
+        world.run_for(150)
+        assert [world.run(task.refresh()).state for task in tasks] == ["completed" if recovers else "failed"] * 12
 
 
 def test_other_errors_of_a_capability_keep_the_period():
