@@ -649,11 +649,18 @@ class RunningAttempt:
         """Return when the task has a slot, or the attempt is closed."""
         while not self.own.has_slot and not self.is_closed:
             # The time for a clean-up would run out in the queue, so it takes a slot beyond the limit.
-            self.own.request_slot(force=self.phase is not Phase.RUNNING)
+            self.own.request_slot(force=self.phase is not Phase.RUNNING, is_exempt=self._ignores_rate_limit(operation))
             with self.waiting(operation):
                 await self.own.wait_for_slot(lambda: self.is_closed)
         if not self.is_ending:
             self.limits.resume()
+
+    def _ignores_rate_limit(self, operation: Operation) -> bool:
+        """Return whether ``operation`` handles or raises an error, or is a ``once`` for which a cancel would wait."""
+        raises = operation.name in self.status.outcomes and self.status.has_failed(operation.name)
+        if raises or operation.handles_error or operation.has_run_once:
+            return True
+        return operation.parent is not None and self._ignores_rate_limit(operation.parent)
 
     def _is_held(self, operation: Operation | None) -> bool:
         """Return whether new work must wait, since the task is paused or about to move."""

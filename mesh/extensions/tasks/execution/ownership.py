@@ -58,6 +58,7 @@ class Ownership:
         self.is_simulated = False
         self.grace_s = 0.0  # for a running ``once`` after a cancel
         self._slots = slots
+        self._has_met_limit = False  # a rate limit, since the task last got a slot
         self._is_queued = False  # as last recorded
         self._reports: ProgressReports | None = None
         self._preloaded: dict[bytes, bytes] = {}  # by the reference that the journal has
@@ -133,8 +134,11 @@ class Ownership:
 
     # -- the slot ----------------------------------------------------------------------------------------------------
 
-    def request_slot(self, *, force: bool = False) -> None:
-        """Get a slot as soon as one is free. A task that is about to end or move takes one beyond the limit."""
+    def request_slot(self, *, force: bool = False, is_exempt: bool = False) -> None:
+        """Get a slot as soon as one is free. A task that is about to end or move takes one beyond the limit.
+
+        With ``is_exempt``, it does not wait for the end of a rate limit.
+        """
         if self.has_slot:
             return
         if force or self.is_leaving:
@@ -142,7 +146,7 @@ class Ownership:
             self._slots.take()
             self._on_slot()
         else:
-            self._slots.request(self._on_slot)
+            self._slots.request(self._on_slot, has_met_limit=self._has_met_limit, is_exempt=is_exempt)
 
     async def wait_for_slot(self, is_over: Callable[[], object]) -> None:
         """After ``request_slot``, wait until the task has it, or ``is_over``."""
@@ -164,16 +168,18 @@ class Ownership:
             self.add(Queued(is_queued))
 
     def _on_slot(self) -> None:
+        self._has_met_limit = False
         self.has_slot = True
         self.notify()
 
     def obey_rate_limit(self, error: BaseException) -> None:
-        """Let no new task of this function begin here during the rate limit that ``error`` may report.
+        """Let no task of this function begin or resume here during the rate limit that ``error`` may report.
 
         A task has no slot between its tries. So the whole backlog would begin, and spend its tries on the same limit.
         """
         pause_s = rate_limit_s(error)
         if pause_s is not None:
+            self._has_met_limit = True
             self._slots.pause(pause_s)
 
     def give_slot(self) -> None:

@@ -12,6 +12,7 @@ from mesh.extensions.agents.runner import Runner
 AT_ONCE = 64  # where the agent has no limit of its own (a guess: such tasks mostly wait for other programs)
 STUCK_S = 30.0  # a warning is logged when no waiting task gets a slot in this time
 WARN_AGAIN_S = 3600.0  # it is repeated rarely, since long steps look the same as a deadlock
+PAUSE_MARGIN_S = 0.05  # so the task that has met a rate limit is in the queue when the pause ends
 
 log = escaping_logger("gossamer.tasks")
 
@@ -28,6 +29,9 @@ class Slots:
         self._limit = limit
         self._on_free = on_free
         self._waiting: dict[Callable[[], object], None] = {}  # the callbacks of ``request``, oldest first
+        # Two ordered subsets of those callbacks.
+        self._limited: dict[Callable[[], object], None] = {}
+        self._exempt: dict[Callable[[], object], None] = {}
         self._timer: asyncio.TimerHandle | None = None  # runs while tasks wait, and restarts when one gets a slot
         self._warned_at = -inf
 
@@ -35,7 +39,7 @@ class Slots:
     def free(self) -> int:
         """How many new tasks may begin now."""
         # A steady stream of new tasks must not starve those that wait to continue.
-        if self._waiting or self._runner.rate_limits.left_s(self._name):
+        if self._waiting or self._is_paused:
             return 0
         return self._runner.free_slots(self._name, self._limit, AT_ONCE)
 
@@ -44,9 +48,13 @@ class Slots:
         """How many suspended tasks wait to continue."""
         return len(self._waiting)
 
+    @property
+    def _is_paused(self) -> bool:
+        return self._runner.rate_limits.left_s(self._name) > 0
+
     def pause(self, seconds: float) -> None:
-        """Let no new task begin for ``seconds``. Those that have begun still get slots."""
-        self._runner.rate_limits.pause(self._name, seconds)
+        """Let no task begin, or continue after a wait, for ``seconds``."""
+        self._runner.rate_limits.pause(self._name, seconds + PAUSE_MARGIN_S)
 
     def take(self) -> None:
         """Take a slot, also beyond the limit."""
@@ -55,21 +63,33 @@ class Slots:
     def give(self) -> None:
         self._runner.release(self._name)
 
-    def request(self, granted: Callable[[], object]) -> None:
-        """Call ``granted`` when a slot was taken for it, perhaps at once."""
+    def request(self, granted: Callable[[], object], *, has_met_limit: bool = False, is_exempt: bool = False) -> None:
+        """Call ``granted`` when a slot was taken for it, perhaps at once.
+
+        A task that ``has_met_limit`` goes first, since it is spending its tries. No pause holds one that ``is_exempt``.
+        """
         self._waiting[granted] = None
+        if has_met_limit:
+            self._limited[granted] = None
+        if is_exempt:
+            self._exempt[granted] = None
         self.offer()
 
     def withdraw(self, granted: Callable[[], object]) -> None:
         self._waiting.pop(granted, None)
+        self._limited.pop(granted, None)
+        self._exempt.pop(granted, None)
         if not self._waiting:
             self._stop_timer()
 
     def offer(self) -> None:
         """Give the free slots to waiting tasks, and call ``on_free`` if no task is left waiting."""
         while self._waiting and self._runner.free_slots(self._name, self._limit, AT_ONCE) > 0:
-            granted = next(iter(self._waiting))
-            del self._waiting[granted]
+            queue = self._exempt if self._is_paused else self._limited or self._waiting
+            if not queue:
+                break
+            granted = next(iter(queue))
+            self.withdraw(granted)
             self._stop_timer()
             self.take()
             granted()
@@ -86,7 +106,7 @@ class Slots:
     def _on_stuck(self) -> None:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(STUCK_S, self._on_stuck)
-        if self._runner.is_available and loop.time() >= self._warned_at + WARN_AGAIN_S:
+        if self._runner.is_available and not self._is_paused and loop.time() >= self._warned_at + WARN_AGAIN_S:
             self._warned_at = loop.time()
             log.warning(
                 "tasks %r (%d) are ready to continue, and the agent %r has had no slot for them for %g s. If one holds "

@@ -172,6 +172,57 @@ def test_only_a_shared_pause_holds_back_new_tasks_and_only_of_its_function(place
         assert served == ["other", "first", "second"]
 
 
+@pytest.mark.parametrize("retry_for", [None, 15])
+def test_tasks_that_have_slept_wait_for_a_shared_pause(retry_for):
+    windows = []
+
+    async def service() -> None:
+        await asyncio.sleep(0.1)
+        window, elapsed_s = divmod(world.now, 10)
+        if windows.count(window) == 2:
+            raise RetryAfter(10 - elapsed_s, shared=True)
+        windows.append(window)
+
+    async def job(ctx: TaskContext) -> None:
+        await ctx.sleep(2)
+        await ctx.options(retry_for=retry_for).step("ask", service)
+
+    with World(seed=1, skip_idle=True) as world:
+        (host,) = world.spawn(1)
+        host.node.add(Agent("worker")).task("job", max_concurrency=2)(job)
+        for _ in range(16):
+            world.run(host.node.submit("job"))
+        world.run_for(90)
+    assert len(windows) == 16
+
+
+@pytest.mark.parametrize("ending", ["cancel", "timeout"])
+def test_a_shared_pause_holds_no_clean_up(ending):
+    released = []
+
+    async def job(ctx: TaskContext, meets_limit: bool) -> None:
+        if meets_limit:
+            raise RetryAfter(600, shared=True)
+        try:
+            await (ctx.sleep(3) if ending == "cancel" else ctx.receive("go", timeout=3))
+        finally:
+            await ctx.sleep(1, "settle")
+            await ctx.step("release", released.append, ending)
+
+    with World(seed=1, skip_idle=True) as world:
+        (host,) = world.spawn(1)
+        host.node.add(Agent("worker")).task("job")(job)
+        task = world.run(host.node.submit("job", False))
+        world.run_for(1)
+        world.run(host.node.submit("job", True))
+        world.run_for(5)
+        if ending == "cancel":
+            assert not released
+            world.run(task.cancel())
+        world.run_for(3)
+        assert released == [ending]
+
+
 def test_a_task_that_has_lost_its_worker_between_two_tries_goes_before_the_backlog():
     tried = []
 
