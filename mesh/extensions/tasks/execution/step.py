@@ -26,7 +26,7 @@ from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, outcom
 from mesh.extensions.tasks.execution.outcomes import deliver
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.execution.step_options import Policy
+from mesh.extensions.tasks.execution.step_options import Policy, is_excused
 from mesh.extensions.tasks.execution.step_process import StepProcess, pack
 from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.extensions.tasks.journal import failures, values
@@ -184,6 +184,7 @@ class Step:
         began = loop.time()
         failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
         is_declined = last_try is None or last_try.is_declined
+        restarts_period = last_try is not None and last_try.restarts_period
         if last_try is not None:
             now_ms = await attempt.own.clock.now_ms(first_ms, attempt.status.id)
             began = loop.time() - max(0, now_ms - first_ms) / 1000
@@ -200,6 +201,8 @@ class Step:
                 # Another node may have taken over unnoticed. An empty write proves that the majority follows this one.
                 await attempt.write(operation, None)
                 await attempt.safe_point(operation)
+            if restarts_period:
+                began = loop.time()
             await self._try()
             attempt.cleanup.on_try_ended()
             error = self._error
@@ -207,13 +210,15 @@ class Step:
                 return await self._record()
             # After any other error there may be a provider that will recover.
             is_declined = is_declined and is_fatal(error)
+            restarts_period = is_excused(error, failed, attempt.retries)
+            elapsed_s = 0.0 if restarts_period else loop.time() - began
             pause_s = self._policy.pause_s(
-                error, failed, attempt.retries, loop.time() - began, attempt.own.rng, is_declined=is_declined
+                error, failed, attempt.retries, elapsed_s, attempt.own.rng, is_declined=is_declined
             )
             if pause_s is None:
                 return await self._record()
             failed += 1
-            await self._record_failed_try(error, pause_s, is_declined=is_declined)
+            await self._record_failed_try(error, pause_s, is_declined=is_declined, restarts_period=restarts_period)
             await self._end_calls(error)
             attempt.calls.replay_check.expect_again(operation.names)
             attempt.calls.names.release(operation)
@@ -221,7 +226,9 @@ class Step:
             attempt.own.obey_rate_limit(error)
             await self._pause(pause_s)
 
-    async def _record_failed_try(self, error: Exception, pause_s: float, *, is_declined: bool) -> None:
+    async def _record_failed_try(
+        self, error: Exception, pause_s: float, *, is_declined: bool, restarts_period: bool
+    ) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
         # Another node may continue from these times, so a wrong clock here must not enter them.
@@ -235,6 +242,7 @@ class Step:
             duration_ms=self._duration_ms,
             pause_ms=round(pause_s * 1000),
             is_declined=is_declined,
+            restarts_period=restarts_period,
         )
         await self._attempt.written(self._operation, own.write(entry))
 

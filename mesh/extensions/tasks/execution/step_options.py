@@ -11,6 +11,8 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
+from mesh.base.retry_hints import rate_limit_s
+from mesh.extensions.agents.errors import ProvidersBusy
 from mesh.extensions.agents.task_function import RETRIES
 from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
 from mesh.transport.backoff import pause_after
@@ -39,7 +41,7 @@ class Policy:
     ) -> float | None:
         """Return the pause after ``error``, or None if no try follows.
 
-        ``failed`` tries have failed before it, and the first try began ``elapsed_s`` ago. ``is_declined`` means that
+        ``failed`` tries have failed before it, and the period began ``elapsed_s`` ago. ``is_declined`` means that
         all of them have met the ``Fatal`` of a capability.
         """
         default_retries = task_retries if self.retry_for_s is None else inf
@@ -61,6 +63,16 @@ class Policy:
             doubled_s = pause_after(failed + 1, self.backoff_s, limit_s, rng, jitter)
             pause_s = min(max(doubled_s, self.backoff_s), left_s)
         return max(pause_s, PAUSE_MIN_S) if retries == inf else pause_s
+
+
+def is_excused(error: BaseException, failed: int, task_retries: int) -> bool:
+    """Return whether the period of ``retry_for`` begins again, since a shared pause has kept the try from running.
+
+    Only the ordinary tries are excused, so that a step ends under a rate limit that never does.
+    """
+    parts = error_texts.leaves(error)
+    was_refused = all(isinstance(part, ProvidersBusy) and rate_limit_s(part) is not None for part in parts)
+    return was_refused and failed < max(task_retries, RETRIES)
 
 
 def policy_of(

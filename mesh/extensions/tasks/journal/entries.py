@@ -227,6 +227,7 @@ class TryFailed(TimedEntry, frozen=True, tag="try"):
     duration_ms: int
     pause_ms: int
     is_declined: bool = False  # this try and all earlier ones have met the ``Fatal`` of a capability
+    restarts_period: bool = False  # ``retry_for`` counts from the next try
 
 
 class KeyAwaited(JournalEntry, frozen=True, tag="key awaited"):

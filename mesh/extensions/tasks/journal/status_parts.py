@@ -128,7 +128,7 @@ class FailedTries(NamedTuple):
 
     total: int
     last: TryFailed
-    first_ms: int  # when its first try began
+    first_ms: int  # when the period of ``retry_for`` began
 
 
 @dataclass(slots=True)
@@ -157,7 +157,7 @@ class OperationRecords:
     def add_failed_try(self, entry: TryFailed) -> None:
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
-        first_ms = entry.at_ms if earlier is None else earlier.first_ms
+        first_ms = entry.at_ms if earlier is None or earlier.last.restarts_period else earlier.first_ms
         self.failed_tries[entry.name] = FailedTries(total, entry, first_ms)
         self.frontier = entry.name
 

@@ -1,6 +1,7 @@
 """`retry_for` and `RetryAfter`: a step outlasts an outage, and a restart changes neither period nor pause."""
 
 import asyncio
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from email.utils import format_datetime
 
@@ -221,6 +222,44 @@ def test_a_shared_pause_holds_no_clean_up(ending):
             world.run(task.cancel())
         world.run_for(3)
         assert released == [ending]
+
+
+@pytest.mark.parametrize("kill_at", [None, 60, 102])
+@pytest.mark.parametrize("limit_ends", [True, False])
+def test_the_period_begins_after_a_shared_pause_that_has_refused_the_step(limit_ends, kill_at):
+    agent = Agent("worker")
+    tries = []
+
+    async def service(is_other: bool) -> None:
+        if is_other:
+            raise RetryAfter(100, shared=True)
+        if len(tries) < 6:
+            raise OSError("502")
+
+    async def ask() -> None:
+        tries.append(world.now)
+        if len(tries) == 1 or not limit_ends:
+            with suppress(RetryAfter):
+                await agent.node.call("service", True)
+        await agent.node.call("service", False)
+
+    @agent.task("job")
+    async def job(ctx: TaskContext) -> None:
+        await ctx.options(retry_for=20).step("ask", ask)
+
+    with World(seed=1, skip_idle=True) as world:
+        worker, provider = world.spawn(2)
+        worker.node.add(agent)
+        provider.node.add(Agent("model")).capability("service")(service)
+        world.run_for(2)
+        task = world.run(provider.node.submit("job"))
+        if kill_at is not None:
+            world.run_for(kill_at)
+            worker.kill()
+            worker.restart()
+            worker.node.add(agent)
+        world.run_for(300)
+        assert world.run(task.refresh()).state == ("completed" if limit_ends else "failed")
 
 
 def test_a_task_that_has_lost_its_worker_between_two_tries_goes_before_the_backlog():
