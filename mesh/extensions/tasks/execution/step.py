@@ -77,7 +77,7 @@ def node_method(function: Callable[..., Any]) -> str:
 
 
 class _Withdrawn(Exception):
-    """Ends the call of a ``once`` that no provider has accepted, after a cancel. The task's function never sees it."""
+    """Ends the call of a ``once`` that no provider has accepted, at a cancel or a move. The task never sees it."""
 
 
 class Step:
@@ -328,7 +328,8 @@ class Step:
         if not operation.is_once or operation.parent is not None or operation.is_cleanup:
             return False
         if self._attempt.status.request.do != "cancel":
-            return False
+            # The next owner makes the call. Here it would become uncertain at the end of the grace period.
+            return self._attempt.own.is_leaving and not self._attempt.is_ending
         return not operation.handles_error and all(site is not None and site.is_ordinary_work() for site in self._sites)
 
     async def _withdraw(self) -> None:
@@ -342,6 +343,10 @@ class Step:
         await attempt.write(operation, Cleared(self._name, "start"))
         # The interruption has waited until now, since a clean-up that makes this call would have found it uncertain.
         operation.has_run_once = False
+        if attempt.status.request.do != "cancel":
+            # The task moves as soon as its other branches wait too.
+            operation.was_paused = True
+            await attempt.wait(operation, lambda: False)
         await attempt.cleanup.stop_for_cancel(operation)
 
     async def _commit_start(self) -> None:

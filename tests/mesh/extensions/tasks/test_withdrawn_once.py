@@ -21,8 +21,11 @@ def nap(ctx, name, seconds=0.0):
     return ctx.step(name, asyncio.sleep, seconds)
 
 
-def cancel_at_a_busy_bank(function):
-    """Return what the bank has booked, and the status. The bank is busy until 4 s after the cancel."""
+def cancel_at_a_busy_bank(function, *, stops=False):
+    """Return what the bank has booked, and the status. The bank is busy until 4 s after the cancel.
+
+    With ``stops``, the task's node stops and restarts in place of the cancel.
+    """
     ledger = []
     bank = Agent("bank")
     broker = Agent("broker")
@@ -46,7 +49,12 @@ def cancel_at_a_busy_bank(function):
         world.start_in(second, second.node.call("book", "audit"))
         task = world.run(second.node.submit("order"))
         world.run_for(2)
-        world.run(task.cancel())
+        if stops:
+            first.stop()
+            first.restart()
+            first.node.add(Agent("shop")).task("order")(function)
+        else:
+            world.run(task.cancel())
         world.run_for(20)
         return ledger[1:], world.run(task.refresh())
 
@@ -324,3 +332,9 @@ def test_a_finally_block_around_the_definition_keeps_no_charge():
 
     ledger, _ = cancel_at_a_busy_bank(order)
     assert ledger == []
+
+
+@pytest.mark.parametrize("function", [first_call, plain_function, in_nested_branches, in_finally, in_a_handler])
+def test_a_stop_hands_a_refused_call_to_the_next_owner(function):
+    ledger, status = cancel_at_a_busy_bank(function, stops=True)
+    assert (len(ledger), status.state) == (1, "completed")
