@@ -70,10 +70,12 @@ def _is_application(frame: FrameType) -> bool:
 
 
 def _waiting_lines(task: asyncio.Task[Any]) -> list[tuple[CodeType, int]]:
-    frames = list(awaiting_frames(task))
-    if frames and frames[-1].f_code is asyncio.TaskGroup.__aexit__.__code__:
-        # The exit of this ``with`` only waits for the work of its body.
-        del frames[-2:]
+    frames: list[FrameType] = []
+    for frame in awaiting_frames(task):
+        if frames and frame.f_code is asyncio.TaskGroup.__aexit__.__code__:
+            # The exit of this ``with`` only waits for the work of its body.
+            frames.pop()
+        frames.append(frame)
     return [(frame.f_code, frame.f_lineno) for frame in frames if _is_application(frame)]
 
 
