@@ -339,6 +339,8 @@ class Caller:
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
         usable = (not tries.asked and self._subset(selector)) or self.usable(selector)
+        if tries.step_try is not None and tries.step_try.declined_by and selector.conversation is None:
+            usable = [offer for offer in usable if _handler(offer) not in tries.step_try.declined_by] or usable
         left = {key: each for each in usable if (key := key_of(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
@@ -691,6 +693,11 @@ def _received(transfer: Transfer, offer: Offer) -> Any:
     if transfer.results.empty():
         raise HandlerFailed(offer[0], offer[2].name, "malformed response: the announced result was not sent")
     return transfer.results.get_nowait()
+
+
+def _handler(offer: Offer) -> tuple[NodeId, str]:
+    node, entry, capability = offer
+    return node, handler_name(entry.namespace, entry.name, capability.name)
 
 
 def _work(offer: Offer) -> tuple[str, str]:

@@ -35,6 +35,7 @@ class CurrentTry:
     is_retry: bool
     enclosing: CurrentTry | None  # the try around it, if that one's timeout ends this one too
     on_provider_wait: Callable[[float], None]  # receives the length of each pause before it begins
+    declined_by: frozenset[tuple[object, str]] = frozenset()  # nodes and handlers to avoid after a ``Fatal``
     # Called before each request and after each pause of a call that has run nowhere. It may raise, to end that call.
     on_all_refused: Callable[[], None] | None = None
     renewed: float | None = None  # when the timeout last began again

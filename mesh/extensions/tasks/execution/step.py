@@ -15,6 +15,8 @@ from typing import Any
 from msgspec import Raw
 
 from crdt.typed.hints import Unresolved
+from mesh.base.error_texts import leaves
+from mesh.base.errors import HandlerFailed
 from mesh.base.loggers import escaping_logger
 from mesh.base.retry_hints import is_fatal
 from mesh.core.function_threads import call_as_simulated_process
@@ -111,6 +113,7 @@ class Step:
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
+        self._declined_by: frozenset[tuple[object, str]] = frozenset()  # see ``CurrentTry``
         self._note = ""  # for ``Uncertain``
         self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
         self._began_ms = 0  # start time of its last try
@@ -218,6 +221,7 @@ class Step:
             if pause_s is None:
                 return await self._record()
             failed += 1
+            self._note_providers(error, is_declined=is_declined)
             await self._record_failed_try(error, pause_s, is_declined=is_declined, restarts_period=restarts_period)
             await self._end_calls(error)
             attempt.calls.replay_check.expect_again(operation.names)
@@ -225,6 +229,15 @@ class Step:
             # The limit has to last as long as this pause, or new tasks would use up the service before the next try.
             attempt.own.obey_rate_limit(error)
             await self._pause(pause_s)
+
+    def _note_providers(self, error: Exception, *, is_declined: bool) -> None:
+        """Send the next try to another provider, so that the ``Fatal`` of a single one cannot end the period."""
+        if is_declined and self._policy.retry_for_s is not None and self._policy.retries is None:
+            self._declined_by |= {
+                (part.node, part.request) for part in leaves(error) if isinstance(part, HandlerFailed)
+            }
+        else:
+            self._declined_by = frozenset()
 
     async def _record_failed_try(
         self, error: Exception, pause_s: float, *, is_declined: bool, restarts_period: bool
@@ -433,6 +446,7 @@ class Step:
             # The timeout of an enclosing step waits for a ``once``.
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
+            declined_by=self._declined_by,
             on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._sites else None,
         )
 

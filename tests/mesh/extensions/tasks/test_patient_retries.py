@@ -101,11 +101,8 @@ def test_fatal_errors_end_the_period_only_if_no_try_has_failed_otherwise(kill_at
     assert tries_of(Fatal(), first_error=OSError(), **options) == ([0, 1, 3, 7, 15], "completed")
 
 
-SAME_PROVIDER = pytest.mark.xfail(strict=True, reason="all three tries may go to the provider with the wrong key")
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("recovers", [pytest.param(True, marks=SAME_PROVIDER), False])
+@pytest.mark.parametrize("recovers", [True, False])
 @pytest.mark.parametrize("seed", range(3))
 def test_one_provider_with_a_wrong_key_ends_no_period(seed, recovers):
     async def wrong_key() -> None:
