@@ -186,7 +186,7 @@ class Step:
         loop = asyncio.get_running_loop()
         began = loop.time()
         failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
-        is_declined = last_try is None or last_try.is_declined
+        fatal_tries = 0 if last_try is None else last_try.fatal_tries
         restarts_period = last_try is not None and last_try.restarts_period
         if last_try is not None:
             now_ms = await attempt.own.clock.now_ms(first_ms, attempt.status.id)
@@ -212,17 +212,17 @@ class Step:
             if error is None:
                 return await self._record()
             # After any other error there may be a provider that will recover.
-            is_declined = is_declined and is_fatal(error)
+            fatal_tries = fatal_tries + 1 if is_fatal(error) else 0
             restarts_period = is_excused(error, failed, attempt.retries)
             elapsed_s = 0.0 if restarts_period else loop.time() - began
             pause_s = self._policy.pause_s(
-                error, failed, attempt.retries, elapsed_s, attempt.own.rng, is_declined=is_declined
+                error, failed, attempt.retries, elapsed_s, attempt.own.rng, fatal_tries=fatal_tries
             )
             if pause_s is None:
                 return await self._record()
             failed += 1
-            self._note_providers(error, is_declined=is_declined)
-            await self._record_failed_try(error, pause_s, is_declined=is_declined, restarts_period=restarts_period)
+            self._note_providers(error)
+            await self._record_failed_try(error, pause_s, fatal_tries=fatal_tries, restarts_period=restarts_period)
             await self._end_calls(error)
             attempt.calls.replay_check.expect_again(operation.names)
             attempt.calls.names.release(operation)
@@ -230,9 +230,9 @@ class Step:
             attempt.own.obey_rate_limit(error)
             await self._pause(pause_s)
 
-    def _note_providers(self, error: Exception, *, is_declined: bool) -> None:
+    def _note_providers(self, error: Exception) -> None:
         """Send the next try to another provider, so that the ``Fatal`` of a single one cannot end the period."""
-        if is_declined and self._policy.retry_for_s is not None and self._policy.retries is None:
+        if is_fatal(error) and self._policy.retry_for_s is not None and self._policy.retries is None:
             self._declined_by |= {
                 (part.node, part.request) for part in leaves(error) if isinstance(part, HandlerFailed)
             }
@@ -240,7 +240,7 @@ class Step:
             self._declined_by = frozenset()
 
     async def _record_failed_try(
-        self, error: Exception, pause_s: float, *, is_declined: bool, restarts_period: bool
+        self, error: Exception, pause_s: float, *, fatal_tries: int, restarts_period: bool
     ) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
@@ -254,7 +254,7 @@ class Step:
             at_ms=self._began_ms + offset_ms,
             duration_ms=self._duration_ms,
             pause_ms=round(pause_s * 1000),
-            is_declined=is_declined,
+            fatal_tries=fatal_tries,
             restarts_period=restarts_period,
         )
         await self._attempt.written(self._operation, own.write(entry))

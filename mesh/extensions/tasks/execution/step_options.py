@@ -37,12 +37,12 @@ class Policy:
     retry_for_s: float | None = None
 
     def pause_s(
-        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random, *, is_declined: bool
+        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random, *, fatal_tries: int
     ) -> float | None:
         """Return the pause after ``error``, or None if no try follows.
 
-        ``failed`` tries have failed before it, and the period began ``elapsed_s`` ago. ``is_declined`` means that
-        all of them have met the ``Fatal`` of a capability.
+        ``failed`` tries have failed before it, and the period began ``elapsed_s`` ago. The last ``fatal_tries``,
+        including this one, have met the ``Fatal`` of a capability.
         """
         default_retries = task_retries if self.retry_for_s is None else inf
         retries = default_retries if self.retries is None else self.retries
@@ -53,7 +53,7 @@ class Policy:
         if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
             return None
         # Waiting does not fix the ``Fatal`` of a capability. The ordinary tries remain, for other providers.
-        if self.retries is None and is_declined and failed >= max(task_retries, RETRIES):
+        if self.retries is None and fatal_tries > max(task_retries, RETRIES):
             return None
         pause_s = requested_pause_s(error)
         if pause_s is None:

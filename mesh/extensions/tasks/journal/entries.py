@@ -226,7 +226,7 @@ class TryFailed(TimedEntry, frozen=True, tag="try"):
     at_ms: int
     duration_ms: int
     pause_ms: int
-    is_declined: bool = False  # this try and all earlier ones have met the ``Fatal`` of a capability
+    fatal_tries: int = 0  # how many tries in a row, up to this one, have met the ``Fatal`` of a capability
     restarts_period: bool = False  # ``retry_for`` counts from the next try
 
 

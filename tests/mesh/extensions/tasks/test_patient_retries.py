@@ -95,10 +95,10 @@ def test_the_fatal_error_of_a_capability_leaves_only_the_ordinary_tries(options,
 
 
 @pytest.mark.parametrize("kill_at", [None, 2])
-def test_fatal_errors_end_the_period_only_if_no_try_has_failed_otherwise(kill_at):
+def test_three_fatal_errors_in_a_row_end_the_period(kill_at):
     options = {"is_remote": True, "retry_for": 600, "outage_s": 14, "kill_at": kill_at}
     assert tries_of(Fatal(), **options) == ([0, 1, 3], "failed")
-    assert tries_of(Fatal(), first_error=OSError(), **options) == ([0, 1, 3, 7, 15], "completed")
+    assert tries_of(Fatal(), first_error=OSError(), **options) == ([0, 1, 3, 7], "failed")
 
 
 @pytest.mark.slow
