@@ -1,5 +1,5 @@
-"""Two shops are never open together, and meet only through a hub with the role reader. In 0.6 the hub compacted what the
-closed shop lacked, and that shop then refused the hub's snapshot.
+"""Two shops are never open together, and meet only through a hub with the role reader. In 0.6 the hub compacted what
+the closed shop lacked, and that shop then refused the hub's snapshot.
 
 Right: the hub keeps the writes until both shops have them."""
 
