@@ -52,6 +52,8 @@ def current_site(origins: Mapping[asyncio.Task[Any], CallSite]) -> CallSite | No
             origin = None if branch is None else origins.get(branch)
             return None if origin is None else CallSite((*lines, *origin.lines), origin.parents)
         if _is_application(frame):
+            # A deploy may replace the file before a cancel needs it.
+            _first_source(frame.f_code.co_filename, frame.f_code)
             lines.append((frame.f_code, line))
     return None
 
@@ -82,13 +84,19 @@ def _waiting_lines(task: asyncio.Task[Any]) -> list[tuple[CodeType, int]]:
 def _is_ordinary(code: CodeType, line: int | None) -> bool:
     if line is None or code.co_name in ("__exit__", "__aexit__"):
         return False
-    linecache.checkcache(code.co_filename)
-    layouts, statements = _parse("".join(linecache.getlines(code.co_filename)))
+    layouts, statements = _parse("".join(_first_source(code.co_filename, code)))
     # The file may have changed since it was loaded. It counts only if it still has this function at the same place.
     if _layout(code) not in layouts:
         return False
     # A statement around the function's definition says nothing about its call.
     return not any(line in _cleanup_lines(node) for node in statements if node.lineno >= code.co_firstlineno)
+
+
+@lru_cache(1024)
+def _first_source(file: str, code: CodeType) -> list[str]:
+    """Return the lines that ``file`` had when its function ``code`` was first seen."""
+    linecache.checkcache(file)
+    return linecache.getlines(file)
 
 
 @lru_cache(16)
@@ -127,7 +135,7 @@ def _catches_cancel(handler: ast.ExceptHandler) -> bool:
     if handler.type is None:
         return True
     classes = handler.type.elts if isinstance(handler.type, ast.Tuple) else [handler.type]
-    return any(ast.unparse(kind).removeprefix("asyncio.") in ("CancelledError", "BaseException") for kind in classes)
+    return any(ast.unparse(kind).split(".")[-1] in ("CancelledError", "BaseException") for kind in classes)
 
 
 def _lines(first: ast.stmt, last: ast.stmt | ast.expr) -> range:

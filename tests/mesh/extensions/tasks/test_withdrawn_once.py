@@ -322,6 +322,16 @@ def test_a_call_is_withdrawn_only_if_its_source_is_known(tmp_path, change):
     assert ledger == ([] if change == "none" else ["charge"])
 
 
+def test_a_deploy_that_replaces_the_file_of_a_used_function_charges_nothing(tmp_path):
+    file = tmp_path / "orders.py"
+    file.write_text("async def order(ctx: TaskContext):\n    await book(ctx, 'charge')\n")
+    order = runpy.run_path(str(file), {"TaskContext": TaskContext, "book": book})["order"]
+    cancel_at_a_busy_bank(order, stops=True)
+    file.write_text("import os\n" + file.read_text())
+    ledger, _ = cancel_at_a_busy_bank(order)
+    assert ledger == []
+
+
 def test_a_finally_block_around_the_definition_keeps_no_charge():
     try:
         pass
