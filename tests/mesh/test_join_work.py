@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer.sim import World
-from mesh.base.messages import Listen, Records, Rumour
+from mesh.base.messages import Listen, ProbeFor, ProbeVerdict, Records, Rumour
 from mesh.protocol import effects as fx
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.record import sign
@@ -124,7 +124,18 @@ def test_a_busy_node_delays_its_dial_of_a_discovered_node_only_while_members_joi
 def test_a_member_of_a_small_mesh_is_not_suspected_while_it_accepts_a_dial(are_dials_accepted):
     member = Member(links=1, known=5, are_dials_accepted=are_dials_accepted)
     member.run_for(8)
+    for message in member.sent_to(member.peers[0]):
+        if isinstance(message, ProbeFor):
+            member.receive(ProbeVerdict(message.number, message.target, "unlinked"))
     assert (member.sent()[Rumour] == 0) == are_dials_accepted
+
+
+def test_the_wait_for_the_verdict_of_a_neighbour_that_keeps_sending_ends():
+    member = Member(links=1, known=5, are_dials_accepted=False)
+    member.run_for(30)
+    assert member.sent()[Rumour] == 0
+    member.run_for(8)
+    assert member.sent()[Rumour] > 0
 
 
 @pytest.mark.parametrize("is_busy", [True, False])
