@@ -30,7 +30,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help:
 	echo "make demo           three real nodes on this machine: discovery, a partition, a crash and recovery"
 	echo "make test           the fast tests of every feature, in about three minutes; with TESTS=PATH, all tests there"
-	echo "make test-all       all tests except those marked slow, in about a quarter of an hour"
+	echo "make test-all       all tests except those marked slow, in about 25 minutes"
 	echo "make test-releases  the programs and data of all releases still work"
 	echo "make test-previous  the tests that compare with the previous release, which is installed from the git history"
 	echo "make test-services  the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"

@@ -38,6 +38,13 @@ def test_the_tiers_divide_all_tests_and_the_fast_one_has_each_feature():
     assert [path for path in NEVER_FAST + INTEGRATIONS if not (ROOT / path).exists()] == []
 
 
+def test_the_gate_has_one_case_of_a_heavy_test_and_all_rules_of_imports():
+    heavy = [f"tests/sim/test_scenarios.py::test_a_shipped_story_holds[{case}]" for case in "abc"]
+    rules = [f"tests/test_house.py::test_arrows_of_import_point_down[{case}]" for case in "abc"]
+    assert selected("rest", heavy + rules) == heavy[:1] + rules
+    assert selected("cases", heavy + rules) == heavy[1:]
+
+
 def test_the_shards_divide_all_tests():
     shards = [list(range(7)) for _ in range(3)]
     for number, items in enumerate(shards, 1):

@@ -1,7 +1,8 @@
 """Divides the tests into tiers (``--tier``), and long runs into shards (``--shard``).
 
     fast          `make test`
-    rest          the other tests of the gate
+    rest          the other tests of the gate; of a test in ``heavy.txt``, only the first case
+    cases         the further cases of those tests, which are a stage of `.ci/full`
     integrations  the heavy tests of integrations, which are a stage of `.ci/full`
 
 ``heavy.txt`` lists the tests that are not fast, and `make durations` writes it from the times of one run. A test that
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-TIERS = ("fast", "rest", "integrations")
+TIERS = ("fast", "rest", "cases", "integrations")
 HEAVY = Path(__file__).with_name("heavy.txt")
 CASE_MAX_S = 0.1  # a test is fast if its cases take less on average,
 FILE_SHARE_S = 0.3  # and so are the cheapest tests of each file, up to this time
@@ -119,10 +120,12 @@ class Tier:
             [node_id.partition("::")[0], function_of(node_id)]
         )
 
-    def tier_of(self, node_id):
+    def tier_of(self, node_id, is_first_case):
         if node_id.startswith(ESSENTIAL) or not self.is_heavy(node_id):
             return "fast"
-        return "integrations" if node_id.startswith(INTEGRATIONS) else "rest"
+        if node_id.startswith(INTEGRATIONS):
+            return "integrations"
+        return "rest" if is_first_case or node_id.startswith(NEVER_FAST) else "cases"
 
     def may_have_tests(self, file):
         if self.name == "fast":
@@ -134,8 +137,15 @@ class Tier:
             return None  # which leaves the decision to the other plugins
         return True
 
+    @pytest.hookimpl(trylast=True)  # after the selection by markers, which may drop a first case
     def pytest_collection_modifyitems(self, items):
-        items[:] = [item for item in items if self.tier_of(item.nodeid) == self.name]
+        first_cases = {}
+        selected = []
+        for item in items:
+            first = first_cases.setdefault(function_of(item.nodeid), item)
+            if self.tier_of(item.nodeid, is_first_case=item is first) == self.name:
+                selected.append(item)
+        items[:] = selected
 
 
 class Shard:
