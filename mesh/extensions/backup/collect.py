@@ -214,7 +214,8 @@ async def _lacking(context: Context, included: Collection[NodeId], positions: se
         else:
             lacking = {position for position in lacking if reached.get(position.key, 0) < position.seq}
     if lacking and older:
-        log.warning("this backup may lack data of members that have left. To check that, upgrade %s", ", ".join(older))
+        names = ", ".join(sorted(older))
+        log.warning("this backup may lack data of members that have left. To check that, upgrade %s", names)
         return set()
     return lacking
 
