@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import combinations
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, TypeVar
 
 from sim.base import shapes
 from sim.base.errors import SimError
@@ -44,18 +44,6 @@ class NeverFired(SimError, AssertionError):
     """An injected fault had no effect, so the run did not test it."""
 
 
-class DrawnPlan(NamedTuple):
-    """The list that ``draw_plan`` has returned, its entries at that time, and its spare faults."""
-
-    plan: list[Planned]
-    entries: tuple[Planned, ...]
-    spares: list[Planned]
-
-    def is_unfiltered(self, plan: object) -> bool:
-        # An equal copy may come from a filter that had nothing to remove with this seed.
-        return plan is self.plan and all(entry in self.plan for entry in self.entries)
-
-
 class Trouble:
     """The part of a ``World`` that breaks its network. Each fault is a context manager and has ``remove``.
 
@@ -72,9 +60,6 @@ class Trouble:
     def __init__(self) -> None:
         self.faults: list[Fault] = []
         self.planned: list[Planned] = []  # the faults that were drawn from the seed
-        # The names of the drawn spare faults, and whether each is late. They enter ``planned`` only if they are used.
-        self._spares: dict[str, bool] = {}
-        self._last_draw = DrawnPlan([], (), [])
         self._naming = ""  # the key for new faults, inside ``naming``
 
     def note(self, text: str, source: str = "world") -> None:

@@ -6,16 +6,14 @@ leaving one out changes no other's times.
 
 The kinds in ``MIXED`` are drawn twice: at random times, and targeted at the app (``awaits.py``).
 
-Only the run shows whether an app offers a target. So a plan also has spare faults, which the nemesis injects if the
-others have no effect. They are no entries of the list, which tests inspect and slice. A list that a test has derived
-from it gets none, since that test may be protecting a machine.
+A plan lists every fault that can happen, since tests inspect and filter it. Only the run shows whether the app offers
+a target. If it does not, the nemesis injects targeted faults of the plan without one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from itertools import cycle, islice
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +25,6 @@ from sim.chaos.awaits import waits_in_app
 from sim.chaos.crash_points import POINTS
 from sim.host import Host
 from sim.program import app_of
-from sim.trouble import DrawnPlan
 
 if TYPE_CHECKING:
     from sim.node import SimNode
@@ -160,13 +157,14 @@ HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entrie
 UNTARGETED_CHANCE = 0.3  # probability that a focused seed also has faults of its class at random times
 ONE_VICTIM_CHANCE = 0.6  # probability that all targeted faults hit one machine, while the others keep sending it work
 
-SPARE_KINDS = ("partition", "crash", "kill", "pause")  # preferred, since they affect almost any program
-# When spare faults begin, as shares of the period. The early ones are for an app that offers no target. The late ones
-# are the last resort, and leave the targeted faults most of the time.
-EARLY_SPARES = (0.25, 0.7)
-LATE_SPARES = (0.8, 0.95)
-EARLY_SPARES_COUNT = 3
-LATE_SPARES_COUNT = 6  # several, since one may meet a finished program or an unused link
+COMMON_KINDS = ("partition", "crash", "kill", "pause")  # these affect almost any program
+RESTARTS = ("kill", "crash", "sigterm")  # these affect even a program that does nothing
+# When targeted faults happen without a target, as shares of the period. The early times are for an app that offers
+# none. The late ones are the last resort, and leave the faults most of the period to find one.
+EARLY_FALLBACK = (0.25, 0.7)
+LATE_FALLBACK = (0.8, 0.95)
+SPARE_PLACE = "if no other fault has an effect"  # no app reaches this place, so only the fallback injects a spare
+SPARE_S = 2.5  # long enough for an idle mesh to notice
 NOTICEABLE_S = (2.5, 5.0, 10.0)  # lengths of a fault that even an idle mesh notices
 
 
@@ -180,8 +178,8 @@ def draw_plan(
     "sigterm" only for hosts with ``isolated=True``.
 
     If the machines run an app, some faults fall where its own code waits, writes or sends, and such a pause lasts up
-    to 75 s. If they find no target, a ``Nemesis`` that has got this list unfiltered adds faults at random times to it.
-    ``aimed=False`` leaves out both. In a replay, this returns the recorded faults.
+    to 75 s. If they find no target, some of them happen at random times instead. ``aimed=False`` leaves them out.
+    In a replay, this returns the recorded faults.
     """
     if world.plan.faults is not None:
         return list(world.plan.faults)
@@ -207,18 +205,17 @@ def draw_plan(
         if (mix in FOCUSED and not chance(rng, UNTARGETED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
             continue
         plan += _at_random_times(rng, kind, names, seconds)
-    if aimed and not _is_recorded(world):
-        plan += _draw_spares(world, classes, seconds)
+    if aimed and names and seconds > 0 and not _is_recorded(world):
+        plan = plan or _draw_only_fault(world, classes, seconds)
+        if victims and not any(_is_certain(fault, seconds) for fault in plan):
+            plan += _draw_spare(world, classes, victims, seconds)
     if world.scheduler.is_isolated and _has_hosts(world):
         plan = [_limit_jump(fault) for fault in plan]
     # A dead node never restarts, so the later faults that need it are dropped.
     for death in [fault for fault in plan if fault.kind == "death"]:
         plan = [fault for fault in plan if fault is death or not (is_about(fault, death) and fault.begin > death.begin)]
     plan.sort(key=lambda fault: (fault.begin, fault.kind))
-    spares = [fault for fault in plan if fault.name in world._spares]
-    plan = [fault for fault in plan if fault.name not in world._spares]
     world.planned += plan
-    world._last_draw = DrawnPlan(plan, tuple(plan), spares)
     return plan
 
 
@@ -228,7 +225,7 @@ def draw_partition(world: World, seconds: float) -> list[Planned]:
     if _is_recorded(world) or len(names) < 2:
         return []
     rng = world.seed.stream("nemesis/partition/extra")
-    partition = replace(_draw_within(rng, "partition", names, seconds, (0.0, 0.5)), name="partition.extra")
+    partition = _draw_early(rng, "partition", "partition.extra", names, seconds)
     world.planned.append(partition)
     return [partition]
 
@@ -238,37 +235,46 @@ def _is_recorded(world: World) -> bool:
     return world.plan.faults is not None or world.plan.nodes is not None
 
 
-def _draw_spares(world: World, classes: Sequence[str], seconds: float) -> list[Planned]:
-    """Draw early spare faults of one kind, and late ones of several kinds."""
+def _draw_only_fault(world: World, classes: Sequence[str], seconds: float) -> list[Planned]:
+    """Draw a fault for a plan that would be empty, if any of ``classes`` is possible."""
     names = [node.name for node in world.nodes]
     possible = [kind for kind in CLASSES if kind in classes and kind not in ONCE]
     if len(names) < 2:
         possible = [kind for kind in possible if kind not in BETWEEN_MACHINES]
-    kinds = [kind for kind in possible if kind in SPARE_KINDS] or possible
-    if not kinds or not names or seconds <= 0:
+    kinds = [kind for kind in possible if kind in COMMON_KINDS] or possible
+    if not kinds:
         return []
-    rng = world.seed.stream("nemesis/spares")
-    rng.shuffle(kinds)
-    early = [(kinds[0], EARLY_SPARES)] * EARLY_SPARES_COUNT
-    # A fault of a link needs traffic, for which little time is left by then.
-    late_kinds = [kind for kind in kinds if kind not in BETWEEN_MACHINES] or kinds
-    late = [(kind, LATE_SPARES) for kind in islice(cycle(late_kinds), LATE_SPARES_COUNT)]
-    spares = []
-    for number, (kind, shares) in enumerate(early + late, start=1):
-        name = f"{kind}.spare.{number}"
-        world._spares[name] = shares is LATE_SPARES
-        spares.append(replace(_draw_within(rng, kind, names, seconds, shares), name=name))
-    return spares
+    rng = world.seed.stream("nemesis/only")
+    kind = rng.choice(kinds)
+    return [_draw_early(rng, kind, f"{kind}.1", names, seconds)]
 
 
-def _draw_within(rng: Random, kind: str, names: Sequence[str], seconds: float, shares: tuple[float, float]) -> Planned:
-    """Draw one fault that begins between two shares of the period, and ends within the period."""
+def _is_certain(fault: Planned, seconds: float) -> bool:
+    """Whether ``fault`` affects any running program, at the latest through the late fallback."""
+    if fault.kind not in RESTARTS:
+        return False
+    earliest, latest = (share * seconds * SECOND for share in LATE_FALLBACK)
+    return not fault.is_aimed or (fault.begin <= earliest and latest < fault.begin + fault.length)
+
+
+def _draw_spare(world: World, classes: Sequence[str], victims: Sequence[str], seconds: float) -> list[Planned]:
+    """Draw a fault that happens only if no other has an effect."""
+    kind = next((kind for kind in (*RESTARTS, "pause") if kind in classes), None)
+    if kind is None:
+        return []
+    victim = world.seed.stream("nemesis/spare").choice(victims)
     end = round(seconds * SECOND)
-    earliest, latest = shares
-    begin = rng.randint(round(earliest * end), round(latest * end))
+    begin = round(EARLY_FALLBACK[0] * end)
+    return [Planned(begin, end - begin, kind, (victim, TARGETED, SPARE_PLACE, SPARE_S), f"{kind}.spare")]
+
+
+def _draw_early(rng: Random, kind: str, name: str, names: Sequence[str], seconds: float) -> Planned:
+    """Draw one fault that begins in the first half of the period, and ends within the period."""
+    end = round(seconds * SECOND)
+    begin = rng.randint(0, end // 2)
     _, duration_ns, draw_parameters = CLASSES[kind]
     length = round(rng.choice(NOTICEABLE_S) * SECOND) if duration_ns else 0
-    return Planned(begin, min(length, end - begin), kind, draw_parameters(rng, names))
+    return Planned(begin, min(length, end - begin), kind, draw_parameters(rng, names), name)
 
 
 def _limit_jump(fault: Planned) -> Planned:

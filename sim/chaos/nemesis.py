@@ -19,7 +19,17 @@ from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.awaits import Trap, Traps, Visit
 from sim.chaos.crash_points import arm
-from sim.chaos.draws import CLASSES, MAY_MISS, OF_CONNECTIONS, TARGET_WAIT_NS, is_about
+from sim.chaos.draws import (
+    CLASSES,
+    EARLY_FALLBACK,
+    LATE_FALLBACK,
+    MAY_MISS,
+    OF_CONNECTIONS,
+    RESTARTS,
+    SPARE_PLACE,
+    TARGET_WAIT_NS,
+    is_about,
+)
 from sim.host import Host
 
 if TYPE_CHECKING:
@@ -42,6 +52,8 @@ OVERTIME_NS = QUIET_NS + 4 * SECOND
 WITNESS_NS = 2 * SECOND
 # A targeted pause beyond this counts as long. Only one is active at a time, so that other machines can take over.
 LONG_PAUSE_S = 5.0
+EARLY_FALLBACKS = 3
+LATE_FALLBACKS = 6  # several, since a short pause may go unnoticed
 SIGTERM_GRACE_S = 10.0  # until SIGKILL, as with `docker stop`
 
 
@@ -55,17 +67,14 @@ class Nemesis:
     """Injects the faults of a plan.
 
     A fault that was drawn from the seed waits until its node runs, and lasts until it has had an effect. If it never
-    has one, it is only counted. The spare faults of ``draw_plan`` are injected only if the others have no effect.
-    Faults from a replay or a test happen exactly as planned.
+    has one, it is only counted. If the run would otherwise have no effective fault, a targeted one happens without a
+    target, on its machine and within its time. Faults from a replay or a test happen exactly as planned.
     """
 
     def __init__(self, world: World, plan: Sequence[Planned]) -> None:
         self._world = world
         self.plan = list(plan)
-        self._draw = world._last_draw
-        self._spares = self._draw.spares if self._draw.is_unfiltered(plan) else []
         self._drawn = {planned.name for planned in world.planned}  # from the seed, not from a replay or a test
-        self._drawn -= world._spares.keys()  # they neither wait nor prolong the run
         self._faults: list[Fault] = []  # those that ``end`` removes
         self._is_target_alive: dict[str, Callable[[], bool]] = {}  # by fault: whether its process still runs
         self._pending: list[_Action] = []  # a heap
@@ -76,6 +85,7 @@ class Nemesis:
         self._began = 0  # when ``run`` was called; the times of the plan count from there
         self._traps = Traps(world.seed, world.loop.now)  # for targeted pauses, crashes and kills
         self._connection_traps = Traps(world.seed, world.loop.now)  # for targeted resets and stalls
+        self._unstruck: dict[Trap, Planned] = {}  # the drawn ones of ``_traps`` that have not happened yet
         self._overtime = 0  # the end of ``OVERTIME_NS``
         self._targeted_pauses: dict[Fault, float] = {}  # with their seconds
         # A host may use no disk, clock or datagram. Waiting for an effect of those faults would only prolong each run.
@@ -104,9 +114,7 @@ class Nemesis:
                 self._set_trap(planned)
             else:
                 self._at(began + planned.begin, partial(self._begin, planned, began + planned.begin))
-        for spare in self._spares:
-            if spare not in self.plan:
-                self._at(began + spare.begin, partial(self._begin_spare, spare))
+        self._schedule_fallbacks(until)
         try:
             self._run_to(until)
             while self._is_unfinished(until):
@@ -177,7 +185,8 @@ class Nemesis:
         Drawn faults that had no effect are counted in ``world.stats``.
         """
         fired = {fault.key for fault in self._world.faults if fault.fired}
-        self._world.count("drawn in vain", len({planned.name for planned in self.plan} & self._drawn - fired))
+        expected = {planned.name for planned in self.plan if SPARE_PLACE not in planned.parameters}
+        self._world.count("drawn in vain", len(expected & self._drawn - fired))
         for fault in self._faults:
             fault.remove()
         self._pending.clear()
@@ -231,25 +240,42 @@ class Nemesis:
         over = due + planned.length
         self._at(over, lambda: self._expire(planned, fault, over))
 
-    def _begin_spare(self, spare: Planned) -> None:
-        if self._needs_spare(spare):
-            self._world.planned.append(spare)
-            self.plan.append(spare)
-            self._draw.plan.append(spare)  # the test may choose its checks by that list
-            self._begin(spare, self._began + spare.begin)
+    def _schedule_fallbacks(self, until: int) -> None:
+        """Choose the times at which a targeted fault happens without a target, should the run need that."""
+        end = min(until, max((trap.end for trap in self._unstruck), default=0))
+        if end <= self._began:
+            return
+        rng = self._world.seed.briefly(f"fallbacks/{self._began}")
+        for shares in [EARLY_FALLBACK] * EARLY_FALLBACKS + [LATE_FALLBACK] * LATE_FALLBACKS:
+            due = self._began + round(rng.uniform(*shares) * (end - self._began))
+            self._at(due, partial(self._fall_back, due, is_late=shares is LATE_FALLBACK))
 
-    def _needs_spare(self, spare: Planned) -> bool:
-        """Whether the run would probably test nothing without this spare fault."""
-        world = self._world
-        regular = [planned for planned in self.plan if planned.name not in world._spares]
-        if any(not planned.is_aimed and planned.begin >= spare.begin for planned in regular):
-            return False
-        fired = {fault.key for fault in world.faults if fault.began >= self._began and fault.fired}
-        is_late = world._spares[spare.name]
+    def _fall_back(self, due: int, *, is_late: bool) -> None:
+        """Inject the strongest targeted fault that is waiting, if the run would probably test nothing without it."""
+        if not self._needs_fallback(due, is_late=is_late):
+            return
+        waiting = [
+            trap
+            for trap, planned in self._unstruck.items()
+            if trap.begin <= due < trap.end and _can_begin(planned.kind, self._target_of(planned))
+        ]
+        if not waiting:
+            return
+        trap = max(waiting, key=lambda trap: _strength(self._unstruck[trap]))
+        planned = self._unstruck.pop(trap)
+        name, _, _, seconds = planned.parameters
+        length = min(round(seconds * SECOND), trap.end - due)
+        trap.end = due  # it must not strike a second time
+        self._begin(replace(planned, length=length, parameters=(name,)), due)
+
+    def _needs_fallback(self, due: int, *, is_late: bool) -> bool:
+        timed = [planned for planned in self.plan if not planned.is_aimed]
+        fired = {fault.key for fault in self._world.faults if fault.began >= self._began and fault.fired}
         if is_late:
             return not any(planned.name in fired for planned in self.plan)
-        has_target = self._traps.has_places or self._connection_traps.has_places
-        return not has_target and not any(planned.name in fired for planned in regular)
+        if self._traps.has_places or self._connection_traps.has_places:
+            return False
+        return not any(planned.name in fired or self._began + planned.begin >= due for planned in timed)
 
     def _target_of(self, planned: Planned) -> SimNode:
         """Return the machine of a fault, or one of its running programs if the fault needs one."""
@@ -280,6 +306,7 @@ class Nemesis:
             program = next((program for program in node.programs if program.process is process), node)
             if self._is_quiet() or not act(planned, program, seconds, visit):
                 return False
+            self._unstruck.pop(trap, None)
             begin = world.loop.now - self._began
             parameters = (name, mark, visit.place, seconds)
             self._record(replace(planned, begin=begin, length=TARGET_WAIT_NS, parameters=parameters))
@@ -288,7 +315,10 @@ class Nemesis:
         self._record(replace(planned, length=0))
         begin = self._began + planned.begin
         traps = self._connection_traps if is_of_connection else self._traps
-        traps.add(name, Trap(begin, begin + planned.length, wanted, strike))
+        trap = Trap(begin, begin + planned.length, wanted, strike)
+        traps.add(name, trap)
+        if planned.name in self._drawn and not is_of_connection:
+            self._unstruck[trap] = planned
         world.loop.on_wait = self._traps.on_wait
         world.loop.on_call = self._traps.on_call
         world.loop.on_send = self._on_send
@@ -526,6 +556,12 @@ _NODE_FAULTS = frozenset(CLASSES) - {
 
 _PROCESS_FAULTS = frozenset({"point", "pause", "stutter"})  # they end with the process that they affect
 _ENDING_FAULTS = frozenset({"crash", "wipe", "kill", "death", "sigterm"})
+
+
+def _strength(targeted: Planned) -> tuple[bool, float]:
+    """Order targeted faults by how surely a program notices them."""
+    *_, seconds = targeted.parameters
+    return targeted.kind in RESTARTS, seconds
 
 
 def _can_begin(kind: str, node: SimNode) -> bool:

@@ -24,7 +24,7 @@ RECOVERY_S = 10.0  # after the faults, for restarted programs to do their first 
 AGREE_WITHIN_S = 120.0
 # One in this many seeds gets an extra partition. With those of ``draw_plan``, about a third of the seeds then have one.
 # The seed's number decides, and not chance, so that even the shortest search and its report have a partition.
-PARTITION_EVERY = 5
+PARTITION_EVERY = 4
 
 
 @dataclass(frozen=True)

@@ -43,7 +43,7 @@ def run(seed, app, classes=None, *, keep=None, plan=None, seconds=10):
 
 
 def is_regular(fault):
-    return ".spare." not in fault.name
+    return not fault.name.endswith(".spare")
 
 
 @pytest.mark.parametrize("app", [idle, ticking])
@@ -69,17 +69,32 @@ def test_a_machine_that_the_test_filters_out_gets_no_fault():
         assert "a" not in restarted
 
 
-def test_a_plan_lists_only_the_spare_faults_that_were_injected():
-    used = 0
+@pytest.mark.parametrize("app", [idle, ticking])
+@pytest.mark.parametrize(
+    "keep",
+    [
+        lambda fault: True,
+        lambda fault: fault.kind not in ("crash", "kill"),
+        lambda fault: "a" not in fault.parameters,
+        lambda fault: fault.begin < 2e9,
+    ],
+    ids=["all", "by kind", "by host", "by time"],
+)
+def test_only_faults_that_the_plan_listed_before_the_run_happen(app, keep):
     for seed in SEEDS:
         with World(seed) as world:
-            world.host("a", idle)
-            plan = draw_plan(world, 10, ["kill"])
-            assert all(map(is_regular, plan))
+            world.host("a", app)
+            world.host("b", app)
+            plan = draw_plan(world, 10)
+            plan[:] = filter(keep, plan)
+            listed = {planned.name: planned for planned in plan}
             Nemesis(world, plan).run(10)
-            assert {fault.key for fault in world.faults if fault.fired} <= {fault.name for fault in plan}
-            used += not all(map(is_regular, plan))
-    assert used
+            assert plan == list(listed.values())
+            for fault in world.faults:
+                planned = listed[fault.key]
+                assert fault.began >= planned.begin
+                if planned.is_aimed:
+                    assert fault.kind == planned.kind and fault.text.startswith(planned.parameters[0])
 
 
 def test_spare_faults_leave_a_run_with_effective_faults_unchanged():
@@ -94,9 +109,7 @@ def test_spare_faults_leave_a_run_with_effective_faults_unchanged():
 
 
 def test_the_replay_of_a_run_without_faults_gets_none():
-    records = (run(seed, idle, ["kill"], keep=is_regular, seconds=1)[0].plan() for seed in SEEDS)
-    record = next(record for record in records if not record.faults)
-    _, restarted = run(record.seed, idle, ["kill"], plan=Plan.decode(record.encode()), seconds=1)
+    _, restarted = run(0, idle, ["kill"], plan=Plan(nodes=("a", "b")), seconds=0.001)
     assert not restarted
 
 

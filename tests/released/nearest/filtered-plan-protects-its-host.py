@@ -18,7 +18,8 @@ for seed in range(10):
         world.host("checker", main)
         world.host("other")
         world.run_for(1)
-        plan = [fault for fault in draw_plan(world, 10, ["kill"]) if "checker" not in fault.parameters]
+        plan = draw_plan(world, 10, ["kill"])
+        plan[:] = [fault for fault in plan if "checker" not in fault.parameters]
         nemesis = Nemesis(world, plan)
         nemesis.run(10)
         assert world.now < 11.5, seed
