@@ -60,6 +60,7 @@ class Trouble:
     def __init__(self) -> None:
         self.faults: list[Fault] = []
         self.planned: list[Planned] = []  # the faults that were drawn from the seed
+        self._draws = 0  # the calls of ``draw_plan`` so far
         self._naming = ""  # the key for new faults, inside ``naming``
 
     def note(self, text: str, source: str = "world") -> None:

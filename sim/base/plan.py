@@ -32,6 +32,8 @@ class Planned:
     A pause, crash, kill, reset or stall with the parameters ``(node, "at an await", place, seconds)`` waits up to
     ``length`` for that place in the app's code, or with "" for one that the seed picks. It strikes there, and lasts
     ``seconds``.
+
+    Internal: ``draw``.
     """
 
     begin: int
@@ -39,6 +41,8 @@ class Planned:
     kind: str
     parameters: tuple[Any, ...]
     name: str = ""
+    # Which call of ``draw_plan`` has drawn it, from 1. With 0, as in older replay files, every call returns it.
+    draw: int = field(default=0, compare=False, repr=False)
 
     @property
     def is_aimed(self) -> bool:
@@ -200,6 +204,7 @@ def _encode_fault(fault: Planned) -> dict[str, Any]:
         "begin_s": fault.begin / 1e9,
         "length_s": fault.length / 1e9,
         "parameters": list(fault.parameters),
+        **({"draw": fault.draw} if fault.draw else {}),
     }
 
 
@@ -211,6 +216,7 @@ def _decode_fault(fields: dict[str, Any]) -> Planned:
         kind=str(fields["kind"]),
         parameters=parameters,
         name=str(fields.get("name", "")),
+        draw=int(fields.get("draw", 0)),
     )
 
 

@@ -181,8 +181,9 @@ def draw_plan(
     to 75 s. If they find no target, some of them happen at random times instead. ``aimed=False`` leaves them out.
     In a replay, this returns the recorded faults.
     """
+    world._draws += 1
     if world.plan.faults is not None:
-        return list(world.plan.faults)
+        return [fault for fault in world.plan.faults if fault.draw in (0, world._draws)]
     if classes is None:
         classes = _usual_classes(world)
     is_subset = world.seed.stream("nemesis").random() < 0.5
@@ -215,6 +216,12 @@ def draw_plan(
     for death in [fault for fault in plan if fault.kind == "death"]:
         plan = [fault for fault in plan if fault is death or not (is_about(fault, death) and fault.begin > death.begin)]
     plan.sort(key=lambda fault: (fault.begin, fault.kind))
+    return _record(world, plan)
+
+
+def _record(world: World, plan: list[Planned]) -> list[Planned]:
+    """Add faults to the world's record, from which a replay returns them to the same call of ``draw_plan``."""
+    plan = [replace(fault, draw=world._draws) for fault in plan]
     world.planned += plan
     return plan
 
@@ -225,9 +232,7 @@ def draw_partition(world: World, seconds: float) -> list[Planned]:
     if _is_recorded(world) or len(names) < 2:
         return []
     rng = world.seed.stream("nemesis/partition/extra")
-    partition = _draw_early(rng, "partition", "partition.extra", names, seconds)
-    world.planned.append(partition)
-    return [partition]
+    return _record(world, [_draw_early(rng, "partition", "partition.extra", names, seconds)])
 
 
 def _is_recorded(world: World) -> bool:

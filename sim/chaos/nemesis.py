@@ -452,14 +452,14 @@ class Nemesis:
         if not fault.muted and planned.name in self._without_effect():
             again = self._world.loop.now + RECHECK_NS
             self._at(again, lambda: self._expire(planned, fault, again))
-            begun = next(other for other in self._world.planned if other.name == planned.name)
+            begun = next(other for other in self._world.planned if _is_same(other, planned))
             self._record(replace(begun, length=again - self._began - begun.begin))
             return
         fault.remove()
 
     def _record(self, planned: Planned) -> None:
         """Update the world's plan with what really happened, so that a replay does exactly that."""
-        self._world.planned[:] = [planned if other.name == planned.name else other for other in self._world.planned]
+        self._world.planned[:] = [planned if _is_same(other, planned) else other for other in self._world.planned]
 
     def _inject_in_network(self, planned: Planned) -> Fault:
         world = self._world
@@ -556,6 +556,11 @@ _NODE_FAULTS = frozenset(CLASSES) - {
 
 _PROCESS_FAULTS = frozenset({"point", "pause", "stutter"})  # they end with the process that they affect
 _ENDING_FAULTS = frozenset({"crash", "wipe", "kill", "death", "sigterm"})
+
+
+def _is_same(recorded: Planned, planned: Planned) -> bool:
+    """Names repeat in each call of ``draw_plan``. A fault that the test has built anew has only its name."""
+    return recorded.name == planned.name and planned.draw in (0, recorded.draw)
 
 
 def _strength(targeted: Planned) -> tuple[bool, float]:

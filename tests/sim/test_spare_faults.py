@@ -109,7 +109,9 @@ def test_spare_faults_leave_a_run_with_effective_faults_unchanged():
 
 
 def test_the_replay_of_a_run_without_faults_gets_none():
-    _, restarted = run(0, idle, ["kill"], plan=Plan(nodes=("a", "b")), seconds=0.001)
+    # In so short a period, a fault without a target is one that was added to an empty plan.
+    seed = next(seed for seed in SEEDS if "kill.1" in run(seed, idle, ["kill"], seconds=0.01)[0].world.stats["faults"])
+    _, restarted = run(seed, idle, ["kill"], plan=Plan(seed=seed, nodes=("a", "b")), seconds=0.01)
     assert not restarted
 
 
@@ -124,6 +126,24 @@ def test_each_period_of_faults_has_an_effect():
                 nemesis.run(5)
                 nemesis.end()
                 assert host.process is not process, seed
+
+
+@pytest.mark.parametrize("app", [idle, ticking])
+def test_a_run_with_several_periods_of_faults_replays(app):
+    @scenario()
+    def periods(world):
+        world.host("a", app)
+        world.host("b", app)
+        for classes in None, ["kill"], None:
+            nemesis = Nemesis(world, draw_plan(world, 5, classes))
+            nemesis.run(5)
+            nemesis.end()
+
+    for seed in SEEDS:
+        outcome = periods.run(seed)
+        assert outcome.error is None, outcome.explain()
+        again = periods.run(seed, plan=Plan.decode(outcome.plan().encode()))
+        assert again.trace_hash == outcome.trace_hash, seed
 
 
 SENDER = """
