@@ -21,7 +21,7 @@ theme:
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight, toc.follow]
 extra_css: [theme/extra.css]
 
-hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/commands.py]
+hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/commands.py, docs/hooks/search.py]
 exclude_docs: /hooks/
 not_in_nav: /examples/
 watch: [README.md, CONTRIBUTING.md, examples]
@@ -111,7 +111,7 @@ nav:
           - Running as a service: operations/service.md
           - Configuration: operations/configuration.md
           - Several sites with a hub: operations/sites.md
-          - Containers and Kubernetes: operations/containers.md
+          - Docker and Kubernetes: operations/containers.md
           - Windows: operations/windows.md
           - Voters: operations/voters.md
       - Maintain:
