@@ -120,7 +120,7 @@ nav:
           - Backup and restore: operations/backup.md
           - Erasing deleted data: operations/erasure.md
           - Finished tasks and the archive: operations/archive.md
-          - Tuning: operations/tuning.md
+          - Tuning and size limits: operations/tuning.md
       - Control access:
           - Invitations: operations/invitations.md
           - Roles and grants: operations/roles.md
