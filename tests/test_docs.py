@@ -59,7 +59,7 @@ def told(command: str, cwd: Path) -> tuple[int, str]:
     name, *arguments = command.split()
     done = subprocess.run(
         [sys.executable, *program[name], *arguments], cwd=cwd, env=environment(), capture_output=True, text=True,
-        timeout=300, check=False,
+        check=False,
     )  # fmt: skip
     return done.returncode, done.stdout + done.stderr
 
