@@ -136,6 +136,7 @@ nav:
       - MCP: integrations/mcp.md
       - Running a gateway: integrations/gateways.md
       - Importing agents and tools: integrations/external-agents.md
+      - Writing a protocol backend: integrations/protocol-backends.md
       - Agent frameworks: integrations/agent-frameworks.md
       - Dask: integrations/dask.md
       - Yjs rooms: integrations/yjs.md
