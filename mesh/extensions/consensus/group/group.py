@@ -363,7 +363,10 @@ class Group:
 
     async def _watch(self) -> None:
         while True:
-            changes = self.directory.space.watch()
+            try:
+                changes = self.directory.space.watch()
+            except Closed:  # the group was first used by the node's stop
+                return
             self._on_directory()
             async for _ in changes:
                 changes.take_all()

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from mesh import Node
+from mesh.base.waits import wait_until
 from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, OutcomeUnknown
 from mesh.extensions.consensus.extension import ConsensusExtension
 from mesh.extensions.consensus.group import replica, sessions
@@ -316,3 +317,15 @@ print([name for name in sys.modules if name.startswith(late)])
 @pytest.mark.slow
 def test_a_mesh_without_voters_loads_nothing_that_has_a_timer_or_sends() -> None:
     assert subprocess.check_output([sys.executable, "-c", WITHOUT_VOTERS], text=True) == "[]\n"
+
+
+async def test_a_member_that_has_never_used_the_voters_stops_without_an_error(tmp_path, caplog) -> None:
+    local = {"listen": "127.0.0.1:0", "discovery": False}
+    async with (
+        Node("voter", data=tmp_path / "voter", **local) as voter,
+        Node("member", data=tmp_path / "member", bootstrap=voter.addresses, **local) as member,
+    ):
+        await member.space().ready()
+        await voter.voters.found("voter", force=True)
+        await wait_until(lambda: ConsensusExtension.of(member).is_bootstrapped, 0.05)
+    assert not [record for record in caplog.records if record.exc_info]
