@@ -291,9 +291,10 @@ def answer(
     """
     from mesh.base.escaping import escape
     from mesh.cli.input.spelling import choices
-    from mesh.control.errors import Refused
+    from mesh.control.errors import Misused, Refused
     from mesh.extensions.agents.cli.schemas import Expected
     from mesh.extensions.tasks.cli.task_details import open_questions
+    from mesh.extensions.tasks.journal.accepted_answers import accepted_answers
 
     if not words and not files:
         raise click.UsageError("Missing argument 'VALUE'.")
@@ -302,7 +303,13 @@ def answer(
         shown = _ask(client, "task-show", id=id)
         questions = open_questions(shown)
         asked = next((each for each in questions if question in (None, each["name"], each.get("text"))), {})
-        reading = given.as_answer(Expected.of(asked.get("schema")), f"the question {asked.get('name', question)!r}")
+        expected = Expected.of(asked.get("schema"))
+        try:
+            reading = given.as_answer(expected, f"the question {asked.get('name', question)!r}")
+        except Misused as misused:
+            if expected.is_known:
+                misused.remedy += f"; the question accepts {accepted_answers(asked['schema'])}"
+            raise
         name = asked["name"] if "schema" in asked else question  # the value was read for this question
         try:
             found = _ask(client, "task-answer", id=shown["id"], value=reading.value, question=name, by=by)

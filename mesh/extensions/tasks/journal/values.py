@@ -32,6 +32,7 @@ from crdt.typed.schema_reader import kind_of, parts_of, takes
 from crdt.typed.validation import validate
 from mesh.extensions.agents.parameters import Parameters
 from mesh.extensions.tasks.journal import failures
+from mesh.extensions.tasks.journal.accepted_answers import accepted_answers
 from mesh.extensions.tasks.journal.entries import Reading
 
 TEXT_CHARS_MAX = 1000  # length of the reason in an error, which may quote a large value
@@ -420,9 +421,7 @@ def answer_schema(returns: Any) -> dict[str, Any]:
         raise _unfit(reason, remedy="use plain types, dataclasses or models") from None
 
 
-def check_answer(
-    schema: dict[str, Any] | None, value: Any, *, remedy: str = "give an answer of the type that the question asks for"
-) -> None:
+def check_answer(schema: dict[str, Any] | None, value: Any, *, remedy: str = "") -> None:
     """Raise ``ValueUnfit`` unless ``value`` fits ``schema``. An object may have only the fields that its type declares.
 
     Code of the application, such as a model's validators, is not in the schema: ``decode`` may still refuse the value.
@@ -433,7 +432,7 @@ def check_answer(
     try:
         validate(schema, value)
     except Mismatch as wrong:
-        raise _unfit(wrong.text, wrong.path, wrong.remedy or remedy) from None
+        raise _unfit(wrong.text, wrong.path, wrong.remedy or remedy or f"give {accepted_answers(schema)}") from None
 
 
 def is_loose_answer(schema: Any, value: Any) -> bool:
