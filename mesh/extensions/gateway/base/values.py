@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from crdt.typed.plain import plain
-from crdt.typed.schema_reader import Schema, is_untyped, items_of, options_of, takes
+from crdt.typed.schema_reader import Schema, choices_of, is_untyped, items_of, kinds_of, options_of, takes
 from mesh.extensions.agents.large_values import pack
 from mesh.extensions.gateway.base.schemas import is_bytes, is_part
 from mesh.messaging.content.part import Part, is_parts
@@ -182,18 +182,23 @@ def to_answer(parts: Sequence[Part], returns: Any) -> Any:
 
 
 def _as_value(parts: Sequence[Part], schema: Schema) -> Any:
-    """Data unchanged, and text as text or, if the schema accepts none, as JSON."""
+    """Data unchanged, and text as text or, if the schema does not accept that, as JSON."""
     if len(parts) == 1 and parts[0].data is not None:
         return parts[0].data
     if any(each.text is None for each in parts):
         return list(parts)
     text = "\n".join(each.text or "" for each in parts)
-    if not takes(schema, "string", schema):
+    if not any(_takes_as_text(option, text, schema) for option in options_of(schema, schema)):
         with suppress(ValueError):
             return json.loads(text)
-        if takes(schema, "boolean", schema):
+        if any("boolean" in kinds_of(option) for option in options_of(schema, schema)):
             return YES_OR_NO.get(text.strip().rstrip(".!").lower(), text)
     return text
+
+
+def _takes_as_text(option: Schema, text: str, root: Schema) -> bool:
+    choices = choices_of(option)
+    return takes(option, "string", root) if choices is None else text in choices
 
 
 def _is_null(parts: Sequence[Part]) -> bool:
