@@ -171,7 +171,7 @@ def _apply(status: Status, entry: JournalEntry | None) -> None:
             _on_ended(status, entry)
         case StepCompleted(name=name):
             status.operations.results += 1
-            status.output.emitting.pop(name, None)
+            status.output.complete(name)
             if _settle(status, name, entry):
                 _operation_event(status, name)
             # A completed step never runs again, so no replay needs the order of its calls. Under "" are the calls
@@ -478,9 +478,12 @@ def _on_progress(status: Status, entry: Progress) -> None:
         status.text = entry.text
     if entry.stored != NOTHING:
         _void_failed_steps(status)
-    if entry.step_try is not None:
-        status.output.add(entry.step_try)
+    if entry.step_try is None:
+        _event(status, status.text, entry)
+        return
+    status.output.add(entry.step_try)
     _event(status, status.text, entry)
+    status.output.report_again_if_void(entry.step_try)
 
 
 def _void_failed_steps(status: Status) -> None:
@@ -497,6 +500,7 @@ def _on_attempt_failed(status: Status, entry: AttemptFailed) -> None:
     status.retry.requested_pause = entry if entry.is_pause_requested else None
     status.retry.overdue = None
     retries.forget_failures(status, entry.clears)
+    retries.void_unfinished(status, list(status.output.emitting))
     status.call_records.forget_error_path()
     _event(status, entry.error)
 
@@ -624,6 +628,7 @@ def _on_cleared(status: Status, entry: Cleared) -> None:
     match entry.what:
         case "cancel":
             retries.forget_cancel(status, operation)
+            retries.void_unfinished(status, [operation])
         case "calls":
             retries.forget_call_order(status, operation)
         case "start":

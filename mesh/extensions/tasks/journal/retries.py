@@ -148,7 +148,15 @@ def forget_call_order(status: Status, step: str) -> None:
     status.timers.paces.pop(step, None)
 
 
+def void_unfinished(status: Status, steps: list[str]) -> None:
+    """Void the output of those ``steps`` that will run again. Their next try may emit nothing that replaces it."""
+    for step in steps:
+        if step not in status.outcomes and step not in status.operations.cancelled and step not in status.onces.begun:
+            status.output.void(step)
+
+
 def forget_wait(status: Status, operation: str) -> None:
+    status.output.void(operation)
     status.outcomes.pop(operation, None)
     status.owner.waits.pop(operation, None)
     status.operations.cancelled.pop(operation, None)

@@ -80,7 +80,10 @@ class TaskEvent:
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
     ``is_parts``: whether ``value`` was a ``Part`` or a list of them, or None if that is not recorded.
 
-    Internal: ``step_try``, ``voided``, ``is_report``.
+    ``step_try`` identifies the try of a step that emitted ``value``, and is None outside of steps. ``voided`` has the
+    tries that were given up since the last event. Drop each value whose ``step_try`` is in a later ``voided``.
+
+    Internal: ``is_report``.
     """
 
     seq: int
@@ -93,7 +96,7 @@ class TaskEvent:
     question: str | None = None
     is_parts: bool | None = field(default=None, repr=False, compare=False)
     step_try: tuple[str, int] | None = field(default=None, repr=False, compare=False)  # see ``StepOutput``
-    voided: tuple[tuple[str, int], ...] = field(default=(), repr=False, compare=False)  # void since the last event
+    voided: tuple[tuple[str, int], ...] = field(default=(), repr=False, compare=False)
     is_report: bool = field(default=False, repr=False, compare=False)  # it is from ``ctx.progress`` or ``ctx.emit``
 
 

@@ -272,22 +272,38 @@ class LastCheckpoint:
 
 @dataclass(slots=True)
 class StepOutput:
-    """The tries of steps that have emitted values. Those of a try that failed or was cut short are void."""
+    """The tries of steps that have emitted values. A try is void if it has failed, or its step runs again."""
 
     emitting: dict[str, StepTry] = field(default_factory=dict)  # the running tries, by step
+    _completed: dict[str, StepTry] = field(default_factory=dict)  # the tries that have returned, by step
     void_tries: set[StepTry] = field(default_factory=set)
     _unreported: tuple[StepTry, ...] = ()  # the void tries that no event has named yet
 
     def add(self, step_try: StepTry) -> None:
         """Note that a try has emitted a value. It replaces any earlier try of its step."""
+        # A thread or an asyncio task that a try has started may outlive it.
+        if step_try in self.void_tries or self._completed.get(step_try.step) == step_try:
+            return
         if self.emitting.get(step_try.step) != step_try:
             self.void(step_try.step)
         self.emitting[step_try.step] = step_try
 
+    def complete(self, step: str) -> None:
+        if step in self.emitting:
+            self._completed[step] = self.emitting.pop(step)
+
     def void(self, *steps: str) -> None:
-        """Note that the running tries of ``steps`` will have no result."""
-        self._unreported += tuple(self.emitting.pop(step) for step in steps if step in self.emitting)
-        self.void_tries.update(self._unreported)
+        """Note that what ``steps`` have emitted so far belongs to no result."""
+        for step in steps:
+            step_try = self.emitting.pop(step, None) or self._completed.pop(step, None)
+            if step_try is not None:
+                self.void_tries.add(step_try)
+                self._unreported += (step_try,)
+
+    def report_again_if_void(self, step_try: StepTry) -> None:
+        """Let the next event withdraw a value that a try has emitted after it became void."""
+        if step_try in self.void_tries:
+            self._unreported += (step_try,)
 
     def take_unreported(self) -> tuple[StepTry, ...]:
         unreported = self._unreported
