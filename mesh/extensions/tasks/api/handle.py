@@ -33,6 +33,7 @@ from mesh.extensions.tasks.journal.entries import (
     with_stored,
 )
 from mesh.extensions.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnfitValue, UnknownTask
+from mesh.extensions.tasks.journal.event_cursor import EventCursor
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.history import History, Journals
 from mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
@@ -416,7 +417,8 @@ class TaskHandle(Generic[Result]):
         history = History(self._tasks.store, self.id, source and source.again(), Status(self.id, pending))
         history.is_firm = self._history.is_firm
         retry = _OutageRetry()
-        last_seq = after
+        cursor = EventCursor(after)
+        is_replaced = False
         has_more = True
         while has_more or pending or not history.status.is_over:
             events: list[TaskEvent] = []
@@ -428,26 +430,27 @@ class TaskHandle(Generic[Result]):
                 source = history.source
                 status = history.status
                 assert source is not None
-                if history.is_firm and status is not status_before:
-                    # A gateway computes what it shows from the events, so it needs all those of the new history.
-                    last_seq = 0
+                if status is not status_before:
                     pending.clear()
-                is_at_end = not has_more and status.is_over
-                has_yielded = last_seq > after
-                if is_at_end and has_yielded and pending and pending[-1].seq <= last_seq:
-                    # A shorter history has replaced the one that the caller has seen. Under its own number the end
-                    # would be skipped as a repeat.
-                    pending[-1] = replace(pending[-1], seq=last_seq + 1)
-                events = await _take_events(pending, last_seq, source)
+                    is_replaced = not history.is_firm
+                    if history.is_firm:
+                        # A gateway computes what it shows from the events, so it needs all those of the new history.
+                        after = 0
+                        cursor = EventCursor(after)
+                if is_replaced and not has_more:
+                    # Only the whole history shows which values it lacks.
+                    cursor.rebase(pending)
+                    is_replaced = False
+                if not is_replaced:
+                    decoded = await _take_events(pending, after, source)
+                    events = cursor.select(decoded, is_at_end=not has_more and status.is_over)
                 if status.seq > self.known.seq or history.is_firm:
                     # A caller that reacts to an event must not find an older status on the handle.
                     await self._history.follow(source)
             for event in events:
-                if event.seq > last_seq:
-                    last_seq = event.seq
-                    if event.question is not None:
-                        self.known.question_records.last_read = [event.text]
-                    yield event
+                if event.question is not None:
+                    self.known.question_records.last_read = [event.text]
+                yield event
             await retry.pause()
 
     # -- commands ----------------------------------------------------------------------------------------------------
@@ -704,8 +707,9 @@ def _default_question(status: Status) -> str | None:
 
 
 async def _take_events(pending: list[TaskEvent], after: int, source: Source) -> list[TaskEvent]:
-    """Empty ``pending``, and return its events with a number above ``after``, with their values decoded."""
-    events = [await _with_value(event, source) for event in pending if event.seq > after]
+    """Empty ``pending``, and return its events with a number above ``after`` and the last one, decoded."""
+    # The last one may end a shorter history, which has replaced the one that the watcher has seen.
+    events = [await _with_value(event, source) for event in pending if event.seq > after or event is pending[-1]]
     # Only now: if a value cannot be loaded, the next try needs these events again.
     pending.clear()
     return events
