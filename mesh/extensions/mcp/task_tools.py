@@ -81,7 +81,7 @@ class _Files:
     omitted: int = 0
 
     def add(self, event: Event, emitted: Any) -> None:
-        # The events of the control socket name no tries.
+        # The control socket of an earlier release names no tries.
         if voided := getattr(event, "voided", ()):
             self.size -= sum(len(msgspec.msgpack.encode(part)) for part, step_try in self.kept if step_try in voided)
             self.kept = [(part, step_try) for part, step_try in self.kept if step_try not in voided]

@@ -374,6 +374,8 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
         "node": _node_name(node, event.node),
         "value": event.value,
         "is_parts": event.is_parts,
+        "step_try": None if event.step_try is None else list(event.step_try),
+        "voided": [list(step_try) for step_try in event.voided],
         "provisional": task.known.is_provisional and event.seq >= task.known.seq,
     }
 

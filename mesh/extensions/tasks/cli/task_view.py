@@ -36,6 +36,8 @@ class TaskView:
         if self._out.json:
             self._out.value(event)
             return
+        for step, _ in event.get("voided", ()):
+            self._say(escape(f"(the earlier output of the step {step!r} is void)"))
         state, node = event["state"], escape(event["node"])
         text = show_lines(str(event.get("question") or event["text"])).replace("\n", "\n  ")
         if self._bar is not None:
