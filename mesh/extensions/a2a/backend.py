@@ -197,7 +197,7 @@ class A2ABackend:
         if skill:
             message.metadata[SKILL] = skill
         is_mesh = any(each.uri == CONTROL for each in card.capabilities.extensions)
-        builder = ReplyBuilder(turn.on_part, message.task_id, is_mesh=is_mesh)
+        builder = ReplyBuilder(turn.on_part, message.task_id, is_mesh=is_mesh, on_void=turn.on_void)
         request = SendMessageRequest(message=message)
         if not card.capabilities.streaming and not message.task_id:
             request.configuration.return_immediately = True  # else the task's id comes only at its end

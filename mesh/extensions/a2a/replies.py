@@ -23,13 +23,21 @@ log = escaping_logger("gossamer.gateway")
 
 
 class ReplyBuilder:
-    """The reply to one turn. ``on_part`` receives each new part, also one that is replaced later.
+    """The reply to one turn. ``on_part`` receives each new part, and ``on_void`` those that are replaced.
 
     ``task_id`` is the task that the turn continues, if any. ``is_mesh``: the agent is a gateway of a mesh.
     """
 
-    def __init__(self, on_part: Callable[[Part], None] | None, task_id: str = "", *, is_mesh: bool = False) -> None:
+    def __init__(
+        self,
+        on_part: Callable[[Part], None] | None,
+        task_id: str = "",
+        *,
+        is_mesh: bool = False,
+        on_void: Callable[[Sequence[Part]], None] | None = None,
+    ) -> None:
         self._on_part = on_part
+        self._on_void = on_void
         self.task_id = task_id
         self._is_mesh = is_mesh
         self._is_answer = bool(task_id)
@@ -88,6 +96,7 @@ class ReplyBuilder:
         if task.status.state != TaskState.TASK_STATE_COMPLETED:
             return
         self._on_part = None  # it has already received the earlier turns
+        self._on_void = None
         if self.is_bare or self.is_left_open:
             self.take(task)
             return
@@ -114,6 +123,8 @@ class ReplyBuilder:
                 new = new[len(known) :]
             else:
                 pieces[:] = [[]]
+                if self._on_void is not None:
+                    self._on_void(known)
         pieces[-1] += new if are_chunks else new[:1]
         pieces += [] if are_chunks else [[each] for each in new[1:]]
         self._report(new)

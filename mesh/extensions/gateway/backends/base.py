@@ -45,11 +45,15 @@ class Turn:
     """One message to an agent. Turns with the same ``context`` belong to one conversation.
 
     ``on_part`` is called with each part that arrives before the reply is complete.
+
+    Internal: ``on_void``.
     """
 
     parts: tuple[Part, ...]
     context: str = ""
     on_part: Callable[[Part], None] | None = None
+    # Called with the objects that ``on_part`` has got, when the agent withdraws them.
+    on_void: Callable[[Sequence[Part]], None] | None = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

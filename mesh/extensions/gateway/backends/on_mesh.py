@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.agent import Agent
@@ -22,6 +22,8 @@ from mesh.transport.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from mesh.extensions.tasks.api.handle import TaskHandle
     from mesh.extensions.tasks.journal.status import TaskEvent
+
+    Emitted: TypeAlias = list[tuple[TaskEvent, list[Part]]]
 
 
 class MeshBackend:
@@ -109,10 +111,12 @@ class MeshBackend:
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
-        emitted: list[tuple[TaskEvent, list[Part]]] = []
+        emitted: Emitted = []
         was_asking = after > 0
         async with aclosing(task.events(after)) as events:
             async for event in events:
+                if event.voided:
+                    emitted = _drop_void(emitted, event, turn)
                 if event.question is not None:
                     was_asking = True
                     if _is_open(task, event.text):
@@ -128,7 +132,7 @@ class MeshBackend:
         end = task.known.end
         assert end is not None
         result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
-        parts = [part for event, sent in emitted if event.step_try not in task.known.output.void_tries for part in sent]
+        parts = [part for _, sent in emitted for part in sent]
         return Reply.of_task(parts, to_parts(result), task)
 
     async def health_check(self, name: str) -> bool:
@@ -150,6 +154,13 @@ def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
         for part in parts:
             on_part(part)
     return parts
+
+
+def _drop_void(emitted: Emitted, event: TaskEvent, turn: Turn) -> Emitted:
+    """Return what is left of ``emitted`` after ``event``, and pass the other parts to ``on_void``."""
+    if turn.on_void is not None:
+        turn.on_void([part for earlier, parts in emitted if earlier.step_try in event.voided for part in parts])
+    return [(earlier, parts) for earlier, parts in emitted if earlier.step_try not in event.voided]
 
 
 def _is_open(task: TaskHandle, question: str) -> bool:

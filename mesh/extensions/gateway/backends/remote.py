@@ -7,10 +7,10 @@ from collections.abc import AsyncGenerator
 from typing import Any
 
 from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
+from mesh.extensions.gateway.backends.part_stream import PartStream
 from mesh.messaging.content.part import Part
 from mesh.transport.tasks import cancel_and_wait
 
-UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
 INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})
 
 
@@ -43,21 +43,16 @@ class Remote:
     async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply, None]:
         """Like ``reply``, but yield each ``Part`` as it arrives, and the complete ``Reply`` last.
 
+        If the agent withdraws parts, as when a step is retried, ``metadata["voided"]`` of the next part has their
+        positions in this stream, from 0.
+
         If the reader lags by 1000 parts, the remaining parts come only with the ``Reply``.
         """
-        parts: asyncio.Queue[Part | None] = asyncio.Queue()
-        is_behind = False
-
-        def take(part: Part) -> None:
-            nonlocal is_behind
-            is_behind = is_behind or parts.qsize() >= UNREAD_MAX
-            if not is_behind:
-                parts.put_nowait(part)
-
-        sending = asyncio.create_task(self._send(message, options, take))
-        sending.add_done_callback(lambda _: parts.put_nowait(None))
+        stream = PartStream()
+        sending = asyncio.create_task(self._send(message, options, stream))
+        sending.add_done_callback(lambda _: stream.close())
         try:
-            while (part := await parts.get()) is not None:
+            while (part := await stream.read()) is not None:
                 yield part
             yield sending.result()
         finally:
@@ -68,7 +63,7 @@ class Remote:
         if INTERRUPTED not in self._pending:
             self._pending.append(INTERRUPTED)
 
-    async def _send(self, message: Message | None, options: dict[str, Any], on_part: Any) -> Reply:
+    async def _send(self, message: Message | None, options: dict[str, Any], stream: PartStream | None) -> Reply:
         if options:
             raise NotSupported(next(iter(options)), ())
         new_parts = () if message is None else parts_of(message)
@@ -78,7 +73,8 @@ class Remote:
                 if self._connection is None:
                     self._connection = await self._backend.connect(self.name)
                 self._pending = []
-                reply = await self._backend.send(self._connection, Turn(sent, self.context, on_part))
+                turn = Turn(sent, self.context) if stream is None else Turn(sent, self.context, stream.add, stream.void)
+                reply = await self._backend.send(self._connection, turn)
             except asyncio.CancelledError:
                 await self.handle_interrupt()
                 raise

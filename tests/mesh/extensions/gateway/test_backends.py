@@ -12,7 +12,8 @@ from mesh import Agent, Node, TaskContext
 from mesh.extensions.gateway.backends.base import NoEndpoint
 from mesh.extensions.gateway.backends.local import LocalBackend
 from mesh.extensions.gateway.backends.on_mesh import MeshBackend
-from mesh.extensions.gateway.backends.remote import UNREAD_MAX, Remote
+from mesh.extensions.gateway.backends.part_stream import UNREAD_MAX
+from mesh.extensions.gateway.backends.remote import Remote
 from mesh.extensions.gateway.backends.suite import *  # noqa: F403
 from mesh.extensions.gateway.backends.suite import talk
 from tests.mesh.cli.fake import eventually
