@@ -16,7 +16,13 @@ from a2a.client.errors import A2AClientError
 from a2a.helpers import new_message
 from a2a.types import CancelTaskRequest, GetExtendedAgentCardRequest, GetTaskRequest, Role, SendMessageRequest
 from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH
-from a2a.utils.errors import A2AError
+from a2a.utils.errors import (
+    A2AError,
+    ContentTypeNotSupportedError,
+    InvalidParamsError,
+    InvalidRequestError,
+    UnsupportedOperationError,
+)
 from a2a.utils.signing import SignatureVerificationError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from jwt.exceptions import InvalidKeyError
@@ -47,6 +53,7 @@ ANSWER_S = 300.0
 CANCEL_S = 5.0  # how long an abandoned turn waits for the agent to cancel its task
 NO_TASK = "00000000-0000-0000-0000-000000000000"
 OUTAGE_STATUSES = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
+REFUSALS = (ContentTypeNotSupportedError, InvalidParamsError, InvalidRequestError, UnsupportedOperationError)
 
 log = escaping_logger("gossamer.gateway")
 
@@ -59,6 +66,7 @@ class Position:
 
     context: str = ""
     task_id: str = ""
+    question: str = ""  # see ``ReplyBuilder.question``
 
 
 class Unsent(A2AClientError):
@@ -95,8 +103,8 @@ class A2ABackend:
         self._timeout = timeout
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
-        # Tasks that wait for input, by agent and skill, and by context.
-        self._tasks: BoundedDict[tuple[str, str], str] = BoundedDict(CONTEXTS_MAX)
+        # Tasks that wait for input, each with its question, by agent and skill, and by context.
+        self._tasks: BoundedDict[tuple[str, str], tuple[str, str]] = BoundedDict(CONTEXTS_MAX)
         # The agent's own id for each context.
         self._contexts: BoundedDict[tuple[str, str], str] = BoundedDict(CONTEXTS_MAX)
 
@@ -179,13 +187,13 @@ class A2ABackend:
         """
         whole = (connection, turn.context)
         one = (f"{connection} {skill}", turn.context)
-        position = Position(self._contexts.get(whole, turn.context), self._tasks.pop(one, ""))
+        position = Position(self._contexts.get(whole, turn.context), *self._tasks.pop(one, ("", "")))
         try:
             return await self.ask(connection, turn, skill, position)
         finally:
             self._contexts.set_newest(whole, position.context)
             if position.task_id:
-                self._tasks.set_newest(one, position.task_id)
+                self._tasks.set_newest(one, (position.task_id, position.question))
 
     async def ask(self, connection: str, turn: Turn, skill: str, position: Position) -> Reply:
         """Like ``send``, in a conversation whose state is ``position``. That is updated, also if this raises."""
@@ -208,7 +216,12 @@ class A2ABackend:
             if message.task_id and not is_cancelled and (builder.is_empty or builder.asks):
                 position.task_id = message.task_id  # the answer may be corrected, or sent again
                 if isinstance(failed, A2AError) and not self.explain(failed):
-                    return Reply.of_refusal(failed, await self._look_at(client, position, is_mesh=is_mesh))
+                    question = position.question
+                    now = await self._look_at(client, position, is_mesh=is_mesh)
+                    is_still_open = now.asks and position.question == question
+                    if is_still_open and _is_refusal(failed) and turn.on_refusal is not None:
+                        turn.on_refusal()
+                    return Reply.of_refusal(failed, now)
             elif builder.is_open:
                 await self._cancel(connection, builder.task_id)
             elif builder.is_empty and isinstance(failed.__cause__, httpx.ConnectError | httpx.ConnectTimeout):
@@ -219,6 +232,7 @@ class A2ABackend:
                 position.context = builder.context
         if builder.asks and turn.context:
             position.task_id = builder.task_id
+            position.question = builder.question
         elif builder.asks:
             url = without_secrets(self._addresses[connection])
             log.warning(
@@ -235,6 +249,7 @@ class A2ABackend:
         except A2AError as failed:
             if _is_out_of_use(failed):
                 return Reply()
+        position.question = builder.question
         if not builder.is_open:
             position.task_id = ""
         return Reply() if builder.is_empty else builder.reply()
@@ -269,6 +284,11 @@ def card_urls(url: str) -> list[str]:
     if not given.path.endswith(".json"):
         return [below]
     return [url] if "/.well-known/" in given.path else [below, url]
+
+
+def _is_refusal(failed: A2AError) -> bool:
+    """Whether the agent has rejected a message. After any other error, the message may still take effect."""
+    return isinstance(failed, REFUSALS) and (failed.data or {}).get("cause") != "NO_QUORUM"
 
 
 def _is_out_of_use(failed: BaseException) -> bool:

@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager, contextmanager
 from ssl import SSLContext
 from typing import Any
 
+import msgspec
+
 from mesh.core.node import CoreNode
 from mesh.extensions.a2a.backend import A2ABackend, Keys, Position, Unsent
 from mesh.extensions.a2a.replies import is_plain
@@ -23,6 +25,7 @@ from mesh.extensions.gateway.http.outbound import Token, without_secrets
 from mesh.messaging.content.part import Part
 from mesh.transport.bounded_dict import BoundedDict
 
+HELD_BYTES_MAX = 128 * 1024  # observed messages that wait in the saved state, which has to fit into a message
 NO_SKILLS = "the agent card lists no skills, so it has no capability yet. Use node.remote(url, backend=A2ABackend())"
 PART = {"title": "Part", "type": "object", "properties": {name: {} for name in sorted(PART_FIELDS)}}
 TEXT = {
@@ -84,22 +87,41 @@ class A2AConnection(Connection):
         state = max(saved, self._states.get(key, saved), key=lambda each: each.turns)
         agent = without_secrets(self._url)
         skill = f"{agent} {tool.name}"
-        position = Position(state.contexts.get(agent, call.conversation), state.tasks.get(skill, ""))
+        context = state.contexts.get(agent, call.conversation)
+        position = Position(context, state.tasks.get(skill, ""), state.questions.get(skill, ""))
+        held = state.held.get(agent, [])
+        queued = [*held, *(part for each in call.observed for part in _parts(each, None))]
+        new_parts = tuple(_parts(arguments, call.is_parts))
+        can_hold = bool(queued and new_parts) and len(msgspec.msgpack.encode(queued)) <= HELD_BYTES_MAX
+        refused = asyncio.Event()
+        on_refusal = refused.set if can_hold or saved.returns_refusal else None
         try:
             with self._explained():
-                observed = [part for each in call.observed for part in _parts(each, None)]
-                turn = Turn((*observed, *_parts(arguments, call.is_parts)), call.conversation)
+                turn = Turn((*queued, *new_parts), call.conversation, on_refusal=on_refusal)
                 reply = await self._backend.ask(self._url, turn, tool.name, position)
+                if refused.is_set() and saved.returns_refusal:
+                    return None
+                if refused.is_set():
+                    reply = await self._backend.ask(self._url, Turn(new_parts, call.conversation), tool.name, position)
+            self.remark(tool.name, reply.remark)
+            value = value_of(reply)
+            # Only now, since the caller sends its observed messages again after an error.
+            held = queued if refused.is_set() else []
+            return value
         finally:
             if call.conversation and (state.turns or position != Position(call.conversation)):
-                contexts = state.contexts | {agent: position.context}
-                tasks = state.tasks | {skill: position.task_id}
-                state = ConversationState(state.turns + 1, bool(position.task_id), contexts, tasks)
+                state = ConversationState(
+                    turns=state.turns + 1,
+                    asks=bool(position.task_id),
+                    contexts=state.contexts | {agent: position.context},
+                    tasks=state.tasks | {skill: position.task_id},
+                    questions=state.questions | {skill: position.question},
+                    held=state.held | {agent: held},
+                    is_refused=refused.is_set() and saved.returns_refusal,
+                )
                 self._states.set_newest(key, state)
                 if call.saved is None or saved.turns:  # else another agent uses this conversation too
                     call.save(state.as_saved())
-        self.remark(tool.name, reply.remark)
-        return value_of(reply)
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

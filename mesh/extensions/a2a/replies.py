@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from hashlib import blake2b
 from itertools import takewhile
 from typing import Any
 
@@ -177,6 +178,17 @@ class ReplyBuilder:
     def asks(self) -> bool:
         """Whether the task waits for input."""
         return self._status is not None and self._status.state in ASKING
+
+    @property
+    def question(self) -> str:
+        """A digest that tells the open question from others with the same text, or "" if the task asks nothing."""
+        if not self.asks:
+            return ""
+        message = self._status.message
+        digest = blake2b(message.message_id.encode(), digest_size=16)
+        for content in message.parts or [self._status.timestamp]:
+            digest.update(content.SerializeToString(deterministic=True))
+        return digest.hexdigest()
 
     @property
     def is_open(self) -> bool:

@@ -262,10 +262,14 @@ class View:
     def _status_message(self, event: Any) -> Any:
         """Return the status message for this event: the task's question, its error, or its progress text."""
         if self.is_asking:
+            parts = [Part(text=event.question or event.text), *to_parts(value_of(event))]
+            message = self._message(Role.ROLE_AGENT, parts)
             history = self._task.history
             if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
+                if history[-1].parts == message.parts:
+                    message.message_id = history[-1].message_id  # by which a client knows the question
                 del history[-1]  # it had no answer, and is open again
-            return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(value_of(event))])
+            return message
         # The text of any other event is internal, such as the name of a step. Only the extension has that.
         is_new = event.is_report and event.text not in ("", self._last_text)
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):

@@ -46,7 +46,7 @@ class Turn:
 
     ``on_part`` is called with each part that arrives before the reply is complete.
 
-    Internal: ``on_void``.
+    Internal: ``on_void``, ``on_refusal``.
     """
 
     parts: tuple[Part, ...]
@@ -54,6 +54,9 @@ class Turn:
     on_part: Callable[[Part], None] | None = None
     # Called with the objects that ``on_part`` has got, when the agent withdraws them.
     on_void: Callable[[Sequence[Part]], None] | None = field(default=None, repr=False, compare=False)
+    # Called if the turn is an answer that has had no effect, and the same question is still open. It is set only if
+    # the caller then sends another answer, and discards this reply.
+    on_refusal: Callable[[], None] | None = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from mesh.messaging.content.part import Part
+
 KEY = "gossamer.a2a"
 
 
@@ -19,6 +21,12 @@ class ConversationState(msgspec.Struct, frozen=True):
     asks: bool = False
     contexts: dict[str, str] = {}
     tasks: dict[str, str] = {}
+    questions: dict[str, str] = {}  # a digest of what each of those tasks asks
+    held: dict[str, list[Part]] = {}  # by agent: observed messages that a question has refused, for the next turn
+    # An error carries only a text. So a caller with a queue of its own sets ``returns_refusal``, and a call whose
+    # answer is refused then returns, with ``is_refused``.
+    returns_refusal: bool = False
+    is_refused: bool = False
 
     @classmethod
     def of(cls, saved: Any) -> ConversationState:
@@ -29,4 +37,4 @@ class ConversationState(msgspec.Struct, frozen=True):
             return cls()
 
     def as_saved(self) -> dict[str, Any]:
-        return {KEY: msgspec.to_builtins(self)}
+        return {KEY: msgspec.to_builtins(self, builtin_types=(bytes,))}

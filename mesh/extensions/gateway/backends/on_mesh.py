@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from msgspec.structs import replace
+
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.agent import Agent
 from mesh.extensions.agents.conversation import Conversation
@@ -15,7 +17,7 @@ from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Repl
 from mesh.extensions.gateway.backends.conversation_state import ConversationState
 from mesh.extensions.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
 from mesh.extensions.gateway.base.values import to_answer, to_parts, with_parts
-from mesh.extensions.tasks.journal.errors import UnknownTask
+from mesh.extensions.tasks.journal.errors import NotAsked, UnknownTask
 from mesh.messaging.content.part import Part
 from mesh.transport.bounded_dict import BoundedDict
 
@@ -78,6 +80,8 @@ class MeshBackend:
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             self._conversations.set_newest(key, conversation)
+            if (state := ConversationState.of(conversation.saved)).asks:
+                conversation.saved = replace(state, returns_refusal=turn.on_refusal is not None).as_saved()
         if offer.streams:
             async with aclosing(
                 AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
@@ -87,9 +91,11 @@ class MeshBackend:
                     parts += _forward(with_parts(value, is_parts, offer.result), turn.on_part)
                 return Reply.of(parts)
         value, is_parts = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
-        asks = bool(turn.context) and ConversationState.of(options["conversation"].saved).asks
+        state = ConversationState.of(options["conversation"].saved if turn.context else None)
+        if state.is_refused and turn.on_refusal is not None:
+            turn.on_refusal()
         return Reply.of_pieces(
-            [[each] for each in to_parts(with_parts(value, is_parts, offer.result))], value, asks=asks
+            [[each] for each in to_parts(with_parts(value, is_parts, offer.result))], value, asks=state.asks
         )
 
     async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
@@ -104,10 +110,18 @@ class MeshBackend:
             self._asking.set_newest(key, (task, asked))
             status = await task.refresh()
             if status.end is None and _is_open(task, asked.text):
+                # After another error, such as ``NoQuorum``, the answer may still take effect.
+                if isinstance(refused, NotAsked) and turn.on_refusal is not None:
+                    turn.on_refusal()
                 raise
             self._asking.pop(key, None)
             return Reply.of_refusal(refused, await self._follow(task, turn, key, after=asked.seq))
-        return await self._follow(task, turn, key, after=asked.seq)
+        reply = await self._follow(task, turn, key, after=asked.seq)
+        # The task runs the validators of the type itself. If one fails, it asks again under the same name.
+        asking = self._asking.get(key)
+        if asking is not None and asking[1].text == asked.text and turn.on_refusal is not None:
+            turn.on_refusal()
+        return reply
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""

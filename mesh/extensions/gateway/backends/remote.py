@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
+from dataclasses import replace
 from typing import Any
 
 from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
@@ -36,6 +37,7 @@ class Remote:
         """Send the queued messages and ``message``, and return the agent's reply.
 
         A failure is reported in the reply's ``error``; the queued messages are then sent again with the next turn.
+        If a question refuses ``message`` together with them, it is sent again alone, and they wait for the next turn.
         Raises ``NotAMessage``, and ``NotSupported`` for any option.
         """
         return await self._send(message, options, None)
@@ -67,19 +69,35 @@ class Remote:
         if options:
             raise NotSupported(next(iter(options)), ())
         new_parts = () if message is None else parts_of(message)
+        turn = Turn(new_parts, self.context)
+        if stream is not None:
+            turn = replace(turn, on_part=stream.add, on_void=stream.void)
         async with self._lock:
-            sent = (*self._pending, *new_parts)
             try:
                 if self._connection is None:
                     self._connection = await self._backend.connect(self.name)
-                self._pending = []
-                turn = Turn(sent, self.context) if stream is None else Turn(sent, self.context, stream.add, stream.void)
-                reply = await self._backend.send(self._connection, turn)
+                return await self._send_with_queued(turn)
             except asyncio.CancelledError:
                 await self.handle_interrupt()
                 raise
             except Exception as failed:  # noqa: BLE001 - whatever a protocol raises has one shape here
-                reply = Reply(error=str(failed) or type(failed).__name__, raw=failed)
-            if reply.error:
-                self._pending = [*sent[: len(sent) - len(new_parts)], *self._pending]
-            return reply
+                return _reply_for(failed)
+
+    async def _send_with_queued(self, turn: Turn) -> Reply:
+        queued = self._pending
+        self._pending = []
+        refused = asyncio.Event()
+        whole = replace(turn, parts=(*queued, *turn.parts), on_refusal=refused.set if queued and turn.parts else None)
+        try:
+            reply = await self._backend.send(self._connection, whole)
+        except Exception as failed:  # noqa: BLE001 - as in ``_send``
+            reply = _reply_for(failed)
+        if reply.error or refused.is_set():
+            self._pending = [*queued, *self._pending]
+        if refused.is_set():
+            return await self._backend.send(self._connection, turn)
+        return reply
+
+
+def _reply_for(failed: Exception) -> Reply:
+    return Reply(error=str(failed) or type(failed).__name__, raw=failed)
