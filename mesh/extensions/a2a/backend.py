@@ -231,6 +231,8 @@ class A2ABackend:
             if turn.context and builder.context:
                 position.context = builder.context
         if builder.asks and turn.context:
+            if builder.refusal is not None and builder.question == position.question and turn.on_refusal is not None:
+                turn.on_refusal()
             position.task_id = builder.task_id
             position.question = builder.question
         elif builder.asks:

@@ -12,7 +12,7 @@ from a2a.types import Role, TaskState
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.a2a.parts import doubtful_in, from_a2a
-from mesh.extensions.a2a.task_view import EMPTIED, OMITTED, OUTPUT, RESULT, SHAPE
+from mesh.extensions.a2a.task_view import EMPTIED, OMITTED, OUTPUT, REFUSAL, RESULT, SHAPE, question_id
 from mesh.extensions.gateway.backends.base import Reply, describe
 from mesh.messaging.content.part import Part
 
@@ -185,10 +185,17 @@ class ReplyBuilder:
         if not self.asks:
             return ""
         message = self._status.message
-        digest = blake2b(message.message_id.encode(), digest_size=16)
+        digest = blake2b(question_id(message).encode(), digest_size=16)
         for content in message.parts or [self._status.timestamp]:
             digest.update(content.SerializeToString(deterministic=True))
         return digest.hexdigest()
+
+    @property
+    def refusal(self) -> str | None:
+        """Why a task in a mesh asks its question again after an answer, or None if it does not."""
+        if self._is_status_old or not self.asks or REFUSAL not in self._status.message.metadata:
+            return None
+        return str(self._status.message.metadata[REFUSAL])
 
     @property
     def is_open(self) -> bool:
@@ -232,7 +239,7 @@ class ReplyBuilder:
         result = _parts_of(pieces)
         if self.asks or not result:
             reply = Reply.of_pieces([*pieces, *([each] for each in last or self._earlier())], self._raw, asks=self.asks)
-            return replace(reply, needs_auth=state == TaskState.TASK_STATE_AUTH_REQUIRED)
+            return replace(reply, needs_auth=state == TaskState.TASK_STATE_AUTH_REQUIRED, remark=self.refusal or "")
         if self._is_native and not last and RESULT in self._artifacts:
             emitted = [piece for id, each in self._artifacts.items() if id != RESULT for piece in each]
             return Reply.of_task(_parts_of(emitted), _parts_of(self._artifacts[RESULT]), self._raw)

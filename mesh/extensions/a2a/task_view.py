@@ -42,6 +42,8 @@ BETWEEN_RUNS = frozenset({"pending", "retrying", "recovering", "failed"})  # the
 OUTPUT = "output"  # the artifact with the text that a task has emitted
 RESULT = "result"  # the artifact with its result
 EMPTIED = (Part(text=""),)  # what is left of output that was withdrawn
+REPEATS = "gossamer.repeats"  # in the metadata of a question whose answer the task has refused; see ``question_id``
+REFUSAL = "gossamer.refusal"  # beside that: the reason
 SHAPE = "gossamer.shape"  # in the metadata of the task of a stream: see ``Reply.shape``
 OMITTED = "omitted"  # in the same place: why the task has no artifact
 
@@ -262,20 +264,29 @@ class View:
     def _status_message(self, event: Any) -> Any:
         """Return the status message for this event: the task's question, its error, or its progress text."""
         if self.is_asking:
-            parts = [Part(text=event.question or event.text), *to_parts(value_of(event))]
-            message = self._message(Role.ROLE_AGENT, parts)
-            history = self._task.history
-            if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
-                if history[-1].parts == message.parts:
-                    message.message_id = history[-1].message_id  # by which a client knows the question
-                del history[-1]  # it had no answer, and is open again
-            return message
+            return self._question_message(event)
         # The text of any other event is internal, such as the name of a step. Only the extension has that.
         is_new = event.is_report and event.text not in ("", self._last_text)
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):
             self._last_text = event.text
             return self._message(Role.ROLE_AGENT, [Part(text=event.text)])
         return None
+
+    def _question_message(self, event: Any) -> Any:
+        """Return the message for a question. One that is asked again keeps its id, or names that of the first time."""
+        parts = [Part(text=event.question or event.text), *to_parts(value_of(event))]
+        message = self._message(Role.ROLE_AGENT, parts)
+        history = self._task.history
+        if event.text != self.question or not history:
+            return message
+        if history[-1].role == Role.ROLE_AGENT:
+            if history[-1].parts == message.parts:
+                message.CopyFrom(history[-1])
+            del history[-1]  # it had no answer, and is open again
+        elif len(history) > 1:
+            message.metadata[REPEATS] = question_id(history[-2])
+            message.metadata[REFUSAL] = event.refusal
+        return message
 
     def _close_question(self, answer: Any) -> None:
         """Move a question and its answer to the history."""
@@ -317,6 +328,11 @@ class View:
             "seq": event.seq, "phase": event.state, "progress": event.progress, "text": event.text,
             "attempt": self._attempts + 1, "epoch": event.epoch,
         }  # fmt: skip
+
+
+def question_id(message: Any) -> str:
+    """Return the id of the message in which a question was first asked."""
+    return str(dict(message.metadata).get(REPEATS, message.message_id))
 
 
 def apply_event(task: Any, event: Any) -> None:

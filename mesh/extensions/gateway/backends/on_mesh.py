@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import aclosing
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.agent import Agent
@@ -81,7 +82,7 @@ class MeshBackend:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             self._conversations.set_newest(key, conversation)
             if (state := ConversationState.of(conversation.saved)).asks:
-                conversation.saved = replace(state, returns_refusal=turn.on_refusal is not None).as_saved()
+                conversation.saved = structs.replace(state, returns_refusal=turn.on_refusal is not None).as_saved()
         if offer.streams:
             async with aclosing(
                 AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
@@ -135,9 +136,8 @@ class MeshBackend:
                     was_asking = True
                     if _is_open(task, event.text):
                         self._asking.set_newest(key, (task, event))
-                        return Reply.of_pieces(
-                            [[Part(text=event.question)], to_parts(value_of(event))], task, asks=True
-                        )
+                        pieces = [[Part(text=event.question)], to_parts(value_of(event))]
+                        return replace(Reply.of_pieces(pieces, task, asks=True), remark=event.refusal)
                 elif was_asking and is_answer(event):
                     was_asking = False
                 elif event.value is not None and event.state != "completed":

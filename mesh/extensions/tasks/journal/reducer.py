@@ -634,7 +634,7 @@ def _on_cleared(status: Status, entry: Cleared) -> None:
         case "start":
             status.onces.begun.discard(operation)
         case "answer" if operation in status.outcomes:
-            status.question_records.count_refusal(operation)
+            status.question_records.note_refusal(operation, entry.reason)
             del status.outcomes[operation]
             status.operations.filled.pop(operation, None)
             _operation_event(status, entry.reason)
@@ -694,6 +694,7 @@ def _event(
         step_try=entry.step_try if isinstance(entry, Progress) else None,
         voided=voided,
         is_report=isinstance(entry, Progress),
+        refusal=status.question_records.refusals.get(entry.name, "") if isinstance(entry, Asked) else "",
     )
     status.events.append(event)
 

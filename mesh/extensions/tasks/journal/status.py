@@ -84,7 +84,7 @@ class TaskEvent:
     ``step_try`` identifies the try of a step that emitted ``value``, and is None outside of steps. ``voided`` has the
     tries that were given up since the last event. Drop each value whose ``step_try`` is in a later ``voided``.
 
-    Internal: ``is_report``.
+    Internal: ``is_report``, ``refusal``.
     """
 
     seq: int
@@ -99,6 +99,7 @@ class TaskEvent:
     step_try: tuple[str, int] | None = field(default=None, repr=False, compare=False)  # see ``StepOutput``
     voided: tuple[tuple[str, int], ...] = field(default=(), repr=False, compare=False)
     is_report: bool = field(default=False, repr=False, compare=False)  # it is from ``ctx.progress`` or ``ctx.emit``
+    refusal: str = field(default="", repr=False, compare=False)  # why the function asks this question again
 
 
 @dataclass(frozen=True, slots=True)

@@ -254,10 +254,12 @@ class QuestionRecords:
     own: dict[str, Asked] = field(default_factory=dict)
     of_children: ChildQuestions = field(default_factory=ChildQuestions)
     refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused
+    refusals: dict[str, str] = field(default_factory=dict)  # why it has refused the last one
     # The questions that the program has read last. No entry changes this, and ``TaskHandle.answer`` goes by it.
     last_read: list[str] = field(default_factory=list, compare=False)
 
-    def count_refusal(self, name: str) -> None:
+    def note_refusal(self, name: str, reason: str) -> None:
+        self.refusals[name] = reason
         self.refused_answers[name] = self.refused_answers.get(name, 0) + 1
 
 
