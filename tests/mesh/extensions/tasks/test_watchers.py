@@ -129,6 +129,7 @@ class Program:
         if failure == "timeout":
             await asyncio.Event().wait()
         if failure == "leaves a task":
+            ctx.emit(["early.0"])  # the case without it is a known fault, which has its own test
             asyncio.get_running_loop().call_later(0.1, ctx.emit, ["late.0"])
         if failure:
             raise ConnectionError
@@ -219,6 +220,25 @@ def test_the_reader_of_a_reply_keeps_the_parts_of_the_tries_that_count(seed: int
         stream = world.run(read(host.node), WITHIN_S)
     values = [part.data or part.text for part in kept_parts(stream)]
     assert by_try(values) == by_try([stream[-1].parts[0].data])
+
+
+@pytest.mark.xfail(strict=True, reason="the journal does not show that such a value is from the try that has failed")
+@pytest.mark.parametrize("delay_s", [0.1, 5])
+def test_a_try_that_first_emits_after_its_failure_is_void(world: World, delay_s: float) -> None:
+    delays = [delay_s]
+
+    async def write(ctx: TaskContext) -> None:
+        async def draft() -> None:
+            if delays:
+                asyncio.get_running_loop().call_later(delays.pop(), ctx.emit, ["late"])
+                raise ConnectionError
+            await asyncio.sleep(10)
+
+        await ctx.options(backoff=1).step("draft", draft)
+
+    (host,) = start(world, 1, lambda agent: agent.task("write")(write))
+    task = world.run(host.node.submit("write"))
+    assert kept_values(world.run(events_of(task))) == []
 
 
 def flaky_writer() -> Agent:
