@@ -27,6 +27,8 @@ from tests.mesh.test_client import connect
 
 WITHIN_S = 600
 FAULTS = ["none", "crash", "isolated owner", "isolated watcher", "retry", "retry from a step"]
+# With the seed 6, the majority replaces the events of the isolated owner.
+SEEDS = [seed if seed == 6 else pytest.param(seed, marks=pytest.mark.slow) for seed in range(12)]
 
 
 def kept_values(events: list[Any]) -> list[Any]:
@@ -205,7 +207,7 @@ def check_watchers(seed: int, fault: str) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12))])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_each_watcher_keeps_the_values_of_the_tries_that_count(seed: int, fault: str) -> None:
     check_watchers(seed, fault)
 
