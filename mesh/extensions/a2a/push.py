@@ -7,6 +7,7 @@ event is sent to it only once, until it answers. Other targets of the task do no
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import aclosing, suppress
 from hashlib import blake2b
 from typing import Any
@@ -48,7 +49,7 @@ class Push:
         self._space = node.space(SPACE)
         self._me = GATEWAY + str(node.id)
         self._http = outbound.client(httpx)
-        self._followed: dict[tuple[str, str], asyncio.Task[None]] = {}  # by task and target
+        self._followed: dict[str, dict[str, asyncio.Task[None]]] = {}  # by task and target
 
     async def run(self) -> None:
         """Follow the tasks that are assigned to this gateway."""
@@ -58,30 +59,36 @@ class Push:
         prune_at = loop.time() + PRUNE_S
         try:
             while True:
-                self._choose()
+                self._choose({*self._targets.tasks(), *self._followed})
                 with suppress(TimeoutError):
                     async with asyncio.timeout(POLL_S):
-                        while not (await anext(changes)).key.startswith((KEY, GATEWAY)):
-                            pass  # conversations: there may be many
+                        while not (key := (await anext(changes)).key).startswith(GATEWAY):
+                            # Each notification is a change. Reading all tasks for it would stall every client.
+                            if key.startswith(KEY):
+                                self._choose([key.removeprefix(KEY)])
                 if loop.time() > prune_at:
                     prune_at = loop.time() + PRUNE_S
                     await self._prune()
         finally:
-            await cancel_and_wait(self._followed.values())
+            await cancel_and_wait([follower for by_name in self._followed.values() for follower in by_name.values()])
             await self._http.aclose()
             with suppress(MeshError):
                 self._space.delete(self._me)
 
-    def _choose(self) -> None:
-        """Start and stop followers, so that one runs for each target of this gateway's tasks."""
+    def _choose(self, task_ids: Iterable[str]) -> None:
+        """Start and stop followers, so that one runs for each target of those tasks that this gateway serves."""
         alive = {GATEWAY + str(each.id) for each in self._node.members() if each.state == "alive"}
-        gateways = [each for each in self._space.live_keys() if each in alive]
-        tasks = [id for id in self._targets.tasks() if _chosen(gateways, id) == self._me]
-        mine = {(id, name) for id in tasks for name in self._targets.names(id)}
-        for each in self._followed.keys() - mine:
-            self._followed.pop(each).cancel()
-        for id, name in mine - self._followed.keys():
-            self._followed[id, name] = start_later(self._follow(id, name), f"push for {id}")
+        gateways = [gateway for gateway in alive if self._space.get(gateway)]
+        for id in sorted(task_ids):
+            names = self._targets.names(id) if _chosen(gateways, id) == self._me else []
+            followers = self._followed.pop(id, {})
+            for name in followers.keys() - names:
+                followers.pop(name).cancel()
+            for name in names:
+                if name not in followers:
+                    followers[name] = start_later(self._follow(id, name), f"push for {id}")
+            if followers:
+                self._followed[id] = followers
 
     async def _follow(self, id: str, name: str) -> None:
         """Send the events of a task to one target, until the task has ended."""
@@ -108,7 +115,7 @@ class Push:
             log.info("the task %s was removed, so its push target %r gets no more notifications", id, name)
         except (A2AError, MeshError) as failed:
             log.warning("cannot watch the task %s; its push target %r will be notified later: %s", id, name, failed)
-            self._followed.pop((id, name), None)  # the next round resumes after the last event sent
+            self._followed.get(id, {}).pop(name, None)  # the next round resumes after the last event sent
 
     async def _send(self, config: Any, body: Any, pauses: list[float]) -> bool:
         """Send an update, and retry after each of ``pauses``. Returns whether it arrived."""
