@@ -195,7 +195,7 @@ class Handler(RequestHandler):
             context.state[TASK] = task.id
             begins = _has_executor_begun if takes_messages(offer) else None
         if target is not None:
-            self._targets.put(task.id, target, before, is_legacy=info.is_legacy)
+            self._targets.put(info.caller.namespace, task.id, target, before, is_legacy=info.is_legacy)
         control = CONTROL in context.requested_extensions
         async with aclosing(self._tasks.events(task, control=control, after=after, begins=begins)) as events:
             async for view, updates in events:
@@ -274,7 +274,8 @@ class Handler(RequestHandler):
     async def on_create_task_push_notification_config(self, params: Any, context: Any) -> Any:
         task = await self._named(context, params.task_id)
         await self._check_target(context, task.id, params)
-        return self._targets.put(task.id, params, task.known.seq, is_legacy=info_of(context).is_legacy)
+        info = info_of(context)
+        return self._targets.put(info.caller.namespace, task.id, params, task.known.seq, is_legacy=info.is_legacy)
 
     @validate_request_params
     async def on_get_task_push_notification_config(self, params: Any, context: Any) -> Any:
@@ -292,7 +293,8 @@ class Handler(RequestHandler):
     async def _check_target(self, context: Any, task_id: str, config: Any) -> None:
         """Refuse a push target before anything else has happened."""
         if config is not None:
-            if AgentsExtension.of(self._node).context.rights.is_private(info_of(context).access.scope.namespace):
+            namespace = info_of(context).caller.namespace
+            if AgentsExtension.of(self._node).context.rights.is_private(namespace):
                 raise InvalidParamsError(
                     "a task in a private namespace cannot have push targets: subscribe to it instead"
                 )
@@ -300,7 +302,7 @@ class Handler(RequestHandler):
                 await self._outbound.check(config.url)
             except NotAllowed as wrong:
                 raise InvalidParamsError(f"invalid push target: {wrong}") from None
-            self._targets.check(task_id, config)
+            self._targets.check(namespace, task_id, config)
 
     async def on_get_extended_agent_card(self, params: Any, context: Any) -> Any:
         if not (info := info_of(context)).is_known:

@@ -13,9 +13,10 @@ from mesh.core.node import CoreNode
 from mesh.extensions.a2a.task_origins import SPACE
 
 TARGETS_MAX = 10  # per task
-TOTAL_MAX = 10_000  # across all tasks
+TASKS_MAX = 10_000  # tasks with targets, per namespace, so that one user cannot use up the limit of another
 BYTES_MAX = 8 << 10  # size of one target, including its token
 KEY = "push/"
+DEFAULT_NAMESPACE = "default"
 AFTER = "after-"  # a page token is this, and the id of the last target of the page before
 
 
@@ -23,11 +24,13 @@ class Target(msgspec.Struct, frozen=True):
     """One stored target. ``sent`` is the number of the last event that was sent to it.
 
     ``is_legacy``: a client of A2A 0.3 has registered it, and expects the whole task in that form.
+    ``namespace`` is that of its task. A target from before release 0.7 counts towards the default one.
     """
 
     config: bytes
     sent: int = 0
     is_legacy: bool = False
+    namespace: str = DEFAULT_NAMESPACE
 
 
 class PushTargets:
@@ -36,7 +39,7 @@ class PushTargets:
     def __init__(self, node: CoreNode) -> None:
         self._space = node.space(SPACE)
 
-    def check(self, task_id: str, config: Any) -> None:
+    def check(self, namespace: str, task_id: str, config: Any) -> None:
         """Raise ``InvalidParamsError`` if ``config`` is beyond a limit. ``task_id`` is "" for a task to be created."""
         if config.ByteSize() > BYTES_MAX:
             raise InvalidParamsError(f"a push target must be at most {BYTES_MAX} bytes")
@@ -44,14 +47,27 @@ class PushTargets:
             return
         if len(names) >= TARGETS_MAX:
             raise InvalidParamsError(f"a task can have at most {TARGETS_MAX} push targets")
-        if len(self.tasks()) >= TOTAL_MAX:
-            raise InvalidParamsError(f"the limit of {TOTAL_MAX} tasks with push targets is reached")
+        if self._is_full(namespace):
+            raise InvalidParamsError(
+                f"the limit of {TASKS_MAX} tasks with push targets is reached in the namespace {namespace!r}: "
+                "delete the targets of ended tasks, or subscribe to the task instead"
+            )
 
-    def put(self, task_id: str, config: Any, sent: int, *, is_legacy: bool = False) -> Any:
+    def _is_full(self, namespace: str) -> bool:
+        tasks = self.tasks()
+        if len(tasks) < TASKS_MAX:
+            return False  # without reading each target
+        return sum(self._has_target_in(namespace, task_id) for task_id in tasks) >= TASKS_MAX
+
+    def _has_target_in(self, namespace: str, task_id: str) -> bool:
+        targets = self._space.get(KEY + task_id) or {}
+        return any(target.get("namespace", DEFAULT_NAMESPACE) == namespace for target in targets.values())
+
+    def put(self, namespace: str, task_id: str, config: Any, sent: int, *, is_legacy: bool = False) -> Any:
         """Register a checked ``config`` for the events of a task after number ``sent``. A repeat changes nothing."""
         made = normalize_push_notification_config(task_id, config)
         if self.of(task_id).get(made.id, (None,))[0] != made:
-            target = Target(made.SerializeToString(), sent, is_legacy)
+            target = Target(made.SerializeToString(), sent, is_legacy, namespace)
             self._space.map(KEY + task_id)[made.id] = msgspec.to_builtins(target, builtin_types=(bytes,))
         return made
 

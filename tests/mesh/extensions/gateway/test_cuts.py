@@ -103,7 +103,8 @@ def test_clients_get_only_the_end_that_lasts(
         return (await tasks.now(await tasks.find(info, task.id))).task()
 
     async def begin() -> list[asyncio.Task[Any]]:
-        (targets := PushTargets(here.node)).put(task.id, TaskPushNotificationConfig(url="http://127.0.0.1"), 0)
+        targets = PushTargets(here.node)
+        targets.put("default", task.id, TaskPushNotificationConfig(url="http://127.0.0.1"), 0)
         push = Push(here.node, tasks, targets, SimpleNamespace(client=lambda _: AsyncMock()))
         call = TaskCall(AsyncMock(), NodeToolAccess(here.node), Stopping(), Progress(AsyncMock())).answer(
             {"task": task.id, "wait": True}
