@@ -92,6 +92,7 @@ nav:
           - Messages: guides/messages.md
           - Agents: guides/agents.md
           - Deploying services: guides/services.md
+          - A service for many users: guides/many-users.md
           - Crews: guides/crews.md
           - Tasks: guides/tasks.md
           - Retries and timeouts: guides/retries.md

@@ -1,0 +1,89 @@
+"""A service for many users, each with a namespace, an agent and a quota of their own.
+
+It drafts a report, asks its user, and publishes it. docs/guides/many-users.md has the commands that run it.
+"""
+
+import asyncio
+
+from gossamer import Agent, Fatal, QuotaExceeded, TaskContext
+
+TTL_S = 10  # the units that a crashed worker was using return after this time
+TAKEOVER_WAIT_S = 600  # how long an interrupted draft waits for a unit
+ANSWER_S = 3600  # a paused task uses no quota, so this limits how many a user can leave open
+KEEP_S = 3600  # how long an ended task stays on disk, including a refused one
+
+accounts = Agent("accounts")
+
+
+async def write(ctx: TaskContext, topic: str, pages: int) -> str:
+    """Stands in for the costly work, such as calls of a language model."""
+    for page in range(pages):
+        ctx.progress(page / pages, f"writing page {page + 1} on {accounts.node.name}")
+        await asyncio.sleep(1)
+    return f"All about {topic}"
+
+
+def agent_for(user: str) -> Agent:
+    """Return the agent of one user. No function takes the user as an argument, since a client could forge that."""
+    agent = Agent("writer", namespace=user)
+
+    async def draft(ctx: TaskContext, topic: str, pages: int) -> str:
+        drafts = agent.node.namespace(user).quota("drafts")
+        # New work is refused. After a takeover, the task waits for the unit that it had.
+        wait = 0 if ctx.epoch == 1 else TAKEOVER_WAIT_S
+        try:
+            async with drafts.hold(ttl=TTL_S, wait=wait):
+                return await write(ctx, topic, pages)
+        except QuotaExceeded:
+            refusal = f"your quota of drafts ({drafts.limit} at a time) is in use; try again later"
+            raise Fatal(refusal) from None
+
+    async def publish(text: str) -> None:
+        space = agent.node.namespace(user).space()
+        space.register("published").set(text)
+        await space.confirm("quorum")
+
+    @agent.task("report", exclusive=True, keep=KEEP_S)
+    async def report(ctx: TaskContext, topic: str, pages: int = 1) -> str:
+        """Draft a report, and publish it if you agree."""
+        text = await ctx.step("draft", draft, ctx, topic, pages)
+        try:
+            is_approved = await ctx.ask("Publish this?", text, returns=bool, timeout=ANSWER_S)
+        except TimeoutError:
+            is_approved = False
+        if not is_approved:
+            return "discarded"
+        await ctx.step("publish", publish, text)
+        return "published"
+
+    @agent.capability("latest", idempotent=True)
+    async def latest() -> str:
+        """Return the report that you published last."""
+        return agent.node.namespace(user).space().get("published", "")
+
+    return agent
+
+
+@accounts.on("add-user")  # not a capability, so no gateway offers it
+async def add_user(name: str, drafts: int) -> int:
+    """Add a user, or raise their quota to ``drafts``. Returns their limit."""
+    quota = accounts.node.namespace(name).quota("drafts")
+    quota.grant(max(0, drafts - quota.limit))
+    users = accounts.node.space("users")
+    users.map("names")[name] = True
+    await users.confirm("quorum")
+    return quota.limit
+
+
+@accounts.on_start
+async def serve_users() -> None:
+    """Run an agent for each user on this worker, including users who are added later."""
+    users = accounts.node.space("users")
+    changes = users.watch()
+    served: set[str] = set()
+    while True:
+        for name in sorted(set(users.map("names")) - served):
+            accounts.node.add(agent_for(name))
+            served.add(name)
+            await asyncio.sleep(0.01)  # hundreds in a row would block the node
+        await anext(changes)

@@ -1,0 +1,125 @@
+"""The quota of ``examples/users`` under faults, as the model that writes the drafts sees it."""
+
+import asyncio
+from dataclasses import dataclass
+from random import Random
+
+import pytest
+
+from examples.users import worker
+from gossamer import TaskFailed
+from gossamer.sim import World
+
+LIMITS = {"ada": 2, "bob": 1}
+FAULTS = ("crash", "restart", "retire", "short partition", "long partition")
+SEEDS = [*range(len(FAULTS)), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(len(FAULTS), 200))]
+
+
+@dataclass
+class Draft:
+    user: str
+    task: str
+    node: str
+    began: float
+    last_seen: float  # a crashed worker cannot report the end
+
+
+class Model:
+    """Replaces ``worker.write``, and records each draft. Its topic is the user's name."""
+
+    def __init__(self, world):
+        self.world = world
+        self.drafts = []
+
+    async def write(self, ctx, topic, pages):
+        draft = Draft(topic, ctx.id, worker.accounts.node.name, self.world.now, self.world.now)
+        self.drafts.append(draft)
+        for _ in range(4 * pages):
+            await asyncio.sleep(0.25)
+            draft.last_seen = self.world.now
+        return topic
+
+
+def peak(drafts, user):
+    """The most drafts of ``user`` that ran at once."""
+    own = [draft for draft in drafts if draft.user == user]
+    return max((sum(other.began <= draft.began < other.last_seen for other in own) for draft in own), default=0)
+
+
+async def approve(task):
+    """Return the result of a report, or its error."""
+    async for event in task.events():
+        if event.question:
+            await task.answer(True)
+            break
+    try:
+        return await task
+    except TaskFailed as failed:
+        return failed.error
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_quota_holds_and_returns(seed, monkeypatch):
+    rng = Random(seed)
+    fault = FAULTS[seed % len(FAULTS)]
+    with World(seed=seed) as world:
+        model = Model(world)
+        monkeypatch.setattr(worker, "write", model.write)
+        front, *workers = hosts = world.spawn(names=["front", "one", "two"])
+        for host in workers:
+            host.node.add(worker.accounts)
+        world.run_for(3)
+        for user, limit in LIMITS.items():
+            world.run_in(front, front.node.call("add-user", {"name": user, "drafts": limit}, agent="accounts"))
+        world.run_for(1)
+        tasks = []
+
+        def submit(rounds, pages):
+            for user in [*LIMITS] * rounds:
+                arguments = {"topic": user, "pages": pages}
+                tasks.append(world.run_in(front, front.node.submit("report", arguments, namespace=user)))
+                world.run_for(rng.uniform(0, 1))
+
+        def finish():
+            for task in tasks:
+                outcome = world.run_in(front, approve(task), within=300)
+                has_begun = any(draft.task == task.id for draft in model.drafts)
+                assert ("published" if has_begun else "your quota of drafts") in outcome
+            tasks.clear()
+
+        submit(1, pages=1)  # these are paused during the fault
+        world.run_for(3)
+        # Only units in use return without a restart or a retirement, so a plain crash meets full quotas.
+        submit(3 if fault == "crash" else rng.randint(1, 3), pages=25)
+        world.run_for(0.5)
+        victim = next(host for host in workers if host.name == model.drafts[-1].node)
+        excused = []
+        if "partition" in fault:
+            with world.partition([victim], [host for host in hosts if host is not victim]):
+                submit(1, pages=2)
+                if fault == "long partition":
+                    # These continue while the majority reuses their units, as the guide says.
+                    excused = [draft for draft in model.drafts if draft.node == victim.name]
+                    world.run_for(worker.TTL_S + rng.uniform(0, 20))
+                    submit(2, pages=2)
+                world.run_for(rng.uniform(1, 4))
+        else:
+            victim.crash()
+            submit(1, pages=2)
+            world.run_for(rng.uniform(4, 2 * worker.TTL_S))
+            if fault == "restart":
+                victim.restart()
+                victim.node.add(worker.accounts)
+            elif fault == "retire":
+                front.node.retire(victim.name)
+        submit(2, pages=2)
+        finish()
+        for user, limit in LIMITS.items():
+            assert peak([draft for draft in model.drafts if draft not in excused], user) <= limit
+            assert peak(excused, user) <= limit
+
+        world.run_for(worker.TTL_S)
+        model.drafts.clear()
+        submit(3, pages=10)
+        finish()
+        assert {user: peak(model.drafts, user) for user in LIMITS} == LIMITS
