@@ -4,10 +4,12 @@ It drafts a report, asks its user, and publishes it. docs/guides/many-users.md h
 """
 
 import asyncio
+from collections.abc import Iterable
 
-from gossamer import Agent, Fatal, QuotaExceeded, TaskContext
+from gossamer import Agent, Fatal, NodeId, QuotaExceeded, TaskContext
 
 TTL_S = 10  # the units that a crashed worker was using return after this time
+RETIRE_S = 30  # and its idle units after this time, unless it restarts
 TAKEOVER_WAIT_S = 600  # how long an interrupted draft waits for a unit
 ANSWER_S = 3600  # a paused task uses no quota, so this limits how many a user can leave open
 KEEP_S = 3600  # how long an ended task stays on disk, including a refused one
@@ -23,6 +25,25 @@ async def write(ctx: TaskContext, topic: str, pages: int) -> str:
     return f"All about {topic}"
 
 
+def offline(workers: Iterable[NodeId]) -> list[NodeId]:
+    alive = {member.id for member in accounts.node.members() if member.state == "alive"}
+    return [worker for worker in workers if worker not in alive]
+
+
+async def recover_units(worker: NodeId) -> None:
+    """Wait for an offline worker. If it stays away, retire it, which frees its share of every quota."""
+    for _ in range(RETIRE_S):
+        await asyncio.sleep(1)
+        if not offline([worker]):
+            return
+    # This fails on the minority side of a partition, which must not retire the others.
+    users = accounts.node.space("users")
+    users.counter("retirements").increment()
+    await users.confirm("quorum")
+    if offline([worker]):
+        accounts.node.retire(worker)
+
+
 def agent_for(user: str) -> Agent:
     """Return the agent of one user. No function takes the user as an argument, since a client could forge that."""
     agent = Agent("writer", namespace=user)
@@ -31,12 +52,15 @@ def agent_for(user: str) -> Agent:
         drafts = agent.node.namespace(user).quota("drafts")
         # New work is refused. After a takeover, the task waits for the unit that it had.
         wait = 0 if ctx.epoch == 1 else TAKEOVER_WAIT_S
-        try:
-            async with drafts.hold(ttl=TTL_S, wait=wait):
-                return await write(ctx, topic, pages)
-        except QuotaExceeded:
-            refusal = f"your quota of drafts ({drafts.limit} at a time) is in use; try again later"
-            raise Fatal(refusal) from None
+        while True:
+            try:
+                async with drafts.hold(ttl=TTL_S, wait=wait):
+                    return await write(ctx, topic, pages)
+            except QuotaExceeded as exceeded:
+                absent = offline(exceeded.holders)
+            if not absent:
+                raise Fatal(f"your quota of drafts ({drafts.limit} at a time) is in use; try later")
+            await recover_units(absent[0])
 
     async def publish(text: str) -> None:
         space = agent.node.namespace(user).space()

@@ -33,7 +33,7 @@ GUIDE = "docs/guides/many-users.md"
 LIMITS = Limits(**tomllib.loads((EXAMPLE / "front.toml").read_text())["gateway"])
 NO_RATE_LIMIT = replace(LIMITS, burst=10**6)
 ASKING = "TASK_STATE_INPUT_REQUIRED"
-REFUSAL = "your quota of drafts (1 at a time) is in use; try again later"
+REFUSAL = "your quota of drafts (1 at a time) is in use; try later"
 
 
 def message(part, **fields):

@@ -89,8 +89,7 @@ def test_the_quota_holds_and_returns(seed, monkeypatch):
 
         submit(1, pages=1)  # these are paused during the fault
         world.run_for(3)
-        # Only units in use return without a restart or a retirement, so a plain crash meets full quotas.
-        submit(3 if fault == "crash" else rng.randint(1, 3), pages=25)
+        submit(rng.randint(1, 3), pages=25)
         world.run_for(0.5)
         victim = next(host for host in workers if host.name == model.drafts[-1].node)
         excused = []
@@ -100,7 +99,7 @@ def test_the_quota_holds_and_returns(seed, monkeypatch):
                 if fault == "long partition":
                     # These continue while the majority reuses their units, as the guide says.
                     excused = [draft for draft in model.drafts if draft.node == victim.name]
-                    world.run_for(worker.TTL_S + rng.uniform(0, 20))
+                    world.run_for(worker.TTL_S + rng.uniform(0, 2 * worker.RETIRE_S))
                     submit(2, pages=2)
                 world.run_for(rng.uniform(1, 4))
         else:
