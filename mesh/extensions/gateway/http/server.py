@@ -9,30 +9,17 @@ from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any
 
 import uvicorn
-from cryptography.x509 import load_der_x509_certificate
-from uvicorn.protocols.http.auto import AutoHTTPProtocol
 
 from mesh.extensions.gateway.base.stopping import OPEN_S
+from mesh.extensions.gateway.http.protocol import HttpProtocol
 from mesh.extensions.http.request_checks import App
-from mesh.extensions.http.tls import CLIENT, Tls, name_in
+from mesh.extensions.http.tls import Tls
 from mesh.transport.address import join_address, split_address
 from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system.network import allow_restart, keep_accepting
 from mesh.transport.tasks import cancel_and_wait
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
-
-
-class _Protocol(AutoHTTPProtocol):
-    """Adds the name in the client's certificate to the connection's state."""
-
-    app_state: dict[str, Any]
-
-    def connection_made(self, transport: Any) -> None:
-        super().connection_made(transport)
-        secured = transport.get_extra_info("ssl_object")
-        if secured is not None and (raw := secured.getpeercert(binary_form=True)):
-            self.app_state = {**self.app_state, CLIENT: name_in(load_der_x509_certificate(raw))}
 
 
 class _Server(uvicorn.Server):
@@ -77,7 +64,7 @@ async def serving(app: App, listening: socket.socket, tls: Tls | None = None) ->
     """Answer requests with ``app`` while the block runs; ``listening`` is closed then."""
     keep_accepting(listening)
     config = uvicorn.Config(
-        app, http=_Protocol, log_config=None, access_log=False, lifespan="on", ws="none", proxy_headers=False,
+        app, http=HttpProtocol, log_config=None, access_log=False, lifespan="on", ws="none", proxy_headers=False,
         server_header=False, timeout_graceful_shutdown=OPEN_S + LAST_S,
     )  # fmt: skip
     config.load()

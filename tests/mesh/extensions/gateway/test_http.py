@@ -1,0 +1,135 @@
+"""The HTTP servers read a request in each form that a client may give it. The standard library reads the responses."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from http.client import HTTPResponse, IncompleteRead
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+
+pytest.importorskip("uvicorn", reason="needs gossamer[a2a]")
+
+from aiohttp import web
+
+from mesh.extensions.gateway.http.server import listen, serving
+from mesh.extensions.http.request_checks import App
+from mesh.extensions.http.server import serving_app
+from tests.lan.lan import NEVER_S
+
+H2C = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"  # Java, and curl --http2
+HEADERS = [b"", H2C, H2C + b"Expect: 100-continue\r\n", b"Connection: Upgrade\r\nUpgrade: TLS/1.2\r\n", b"X: \xe4\r\n"]
+TARGETS = {
+    b"/a%20b?to=http://c/d": ["/a b", "to=http://c/d"],
+    b"http://localhost/a%20b?to=http://c/d": ["/a b", "to=http://c/d"],
+    b"HTTP://localhost:80/": ["/", ""],
+}
+SIZED = b"Content-Length: 3\r\n\r\ntea"
+CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n1;name=value\r\nt\r\n2\r\nea\r\n0\r\nTrailing: field\r\n\r\n"
+BODIES = {b"\r\n": "", SIZED: "tea", CHUNKED: "tea"}
+POST = b"POST / HTTP/1.1\r\nHost: localhost\r\n"
+
+
+async def read_body(receive: Any) -> str:
+    message = await receive()
+    rest = await read_body(receive) if message.get("more_body") else ""
+    return bytes(message.get("body", b"")).decode() + rest
+
+
+async def echo(scope: Any, receive: Any, send: Any) -> None:
+    seen = [scope["path"], scope["query_string"].decode(), await read_body(receive)]
+    await send({"type": "http.response.start", "status": 200})
+    await send({"type": "http.response.body", "body": json.dumps(seen).encode()})
+
+
+@asynccontextmanager
+async def gateway_connection(app: App = echo) -> AsyncIterator[socket.socket]:
+    async def only_requests(scope: Any, receive: Any, send: Any) -> None:
+        if scope["type"] == "http":
+            await app(scope, receive, send)
+
+    listening = listen("127.0.0.1:0")
+    async with serving(only_requests, listening):
+        with socket.create_connection(listening.getsockname(), NEVER_S) as connection:
+            yield connection
+
+
+@asynccontextmanager
+async def page_connection() -> AsyncIterator[socket.socket]:
+    """The server of the live page, its API and the Yjs rooms."""
+
+    async def answer(request: web.Request) -> web.Response:
+        return web.json_response([request.path, request.query_string, await request.text()])
+
+    app = web.Application()
+    app.router.add_post("/{path:.*}", answer)
+    async with serving_app(app, "127.0.0.1:0", None, cancels_handlers=True) as url:
+        with socket.create_connection(("127.0.0.1", urlsplit(url).port or 0), NEVER_S) as connection:
+            yield connection
+
+
+async def exchange(connection: socket.socket, request: bytes) -> tuple[int, bytes]:
+    def send_and_read() -> tuple[int, bytes]:
+        connection.sendall(request)
+        with HTTPResponse(connection) as response:
+            response.begin()
+            return response.status, response.read()
+
+    return await asyncio.to_thread(send_and_read)
+
+
+@pytest.mark.parametrize("connect", [gateway_connection, page_connection])
+async def test_every_form_of_a_request_arrives_without_a_warning(
+    connect: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with connect() as connection:
+        for target, headers, body in itertools.product(TARGETS, HEADERS, BODIES):
+            request = b"POST %b HTTP/1.1\r\nHost: localhost\r\n%b%b" % (target, headers, body)
+            expected = json.dumps([*TARGETS[target], BODIES[body]]).encode()
+            assert await exchange(connection, request) == (200, expected), request
+    assert not [record for record in caplog.records if record.name.startswith(("uvicorn", "aiohttp"))]
+
+
+async def test_a_gateway_reads_one_mebibyte_of_headers() -> None:
+    head = POST + b"Cookie: groups="
+    async with gateway_connection() as connection:
+        within, _ = await exchange(connection, head.ljust(2**20 - 4, b"x") + b"\r\n\r\n")
+        beyond, _ = await exchange(connection, head.ljust(2**20 + 1, b"x"))
+    assert (within, beyond) == (200, 400)
+
+
+async def test_a_gateway_refuses_a_request_with_two_lengths() -> None:
+    async with gateway_connection() as connection:
+        status, _ = await exchange(connection, POST + b"Content-Length: 3\r\n" + CHUNKED)
+    assert status == 400
+
+
+async def test_a_client_that_offered_an_upgrade_is_seen_to_leave() -> None:
+    """That cancels its call. h11 stops reading after such a request."""
+    seen = asyncio.Queue[str]()
+
+    async def wait(scope: Any, receive: Any, send: Any) -> None:
+        seen.put_nowait(await read_body(receive))
+        seen.put_nowait((await receive())["type"])
+
+    async with gateway_connection(wait) as connection, asyncio.timeout(NEVER_S):
+        connection.sendall(POST + H2C + SIZED)
+        assert await seen.get() == "tea"
+        connection.close()
+        assert await seen.get() == "http.disconnect"
+
+
+async def test_a_proxy_that_sends_http_1_0_notices_a_broken_stream() -> None:
+    async def break_off(scope: Any, receive: Any, send: Any) -> None:
+        await send({"type": "http.response.start", "status": 200})
+        await send({"type": "http.response.body", "body": b"t", "more_body": True})
+
+    async with gateway_connection(break_off) as connection:
+        with pytest.raises(IncompleteRead):
+            await exchange(connection, b"GET / HTTP/1.0\r\n\r\n")
