@@ -26,8 +26,10 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 import pytest_asyncio
+from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
+from cryptography.x509 import load_pem_x509_certificate
 
-from mesh import Agent, TaskContext
+from mesh import Agent, Node, TaskContext
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import two_nodes
 from tests.mesh.extensions.gateway.certificates import Authority
@@ -43,18 +45,21 @@ PROGRAMS = Path(__file__).with_name("clients")
 MANUAL = Path(__file__).parents[4] / "docs/integrations/gateways.md"
 TOKEN = "the-token-of-the-client-"  # each is a caller of its own, with its own rate limit
 
-# The program, and its environment (Python) or first argument (Node, Go). The installer compiles those in Go.
+# The program, and its environment (Python) or first arguments (the others). The installer compiles Go and Java.
 A2A_CLIENTS = {
     "python-0.3": ("a2a_older.py", "older"), "python-1": ("a2a_newer.py", "newer"),
     "js-0.3": ("a2a.mjs", "a2a-0.3"), "js-1": ("a2a.mjs", "a2a-1"),
     "go": ("go/a2a", "call"), "go-follow": ("go/a2a", "follow"),
+    "java-0.3": ("java/a2a-0.3", "Main call"), "java-0.3-cancel": ("java/a2a-0.3", "Main cancel"),
+    "java-1": ("java/a2a-1", "Main call"), "java-1-cancel": ("java/a2a-1", "Main cancel"),
 }  # fmt: skip
 MCP_CLIENTS = {
     "mcp-python-1": ("mcp_either.py", "older"), "mcp-python-2": ("mcp_either.py", "newer"),
     "mcp-js-1": ("mcp.mjs", "1"), "mcp-js-2-legacy": ("mcp.mjs", "2-legacy"), "mcp-js-2": ("mcp.mjs", "2"),
     "mcp-go-legacy": ("go/mcp", "2025-11-25"), "mcp-go": ("go/mcp", "2026-07-28"),
+    "mcp-java-legacy": ("java/mcp", "Legacy"), "mcp-java": ("java/mcp", "Modern"),
 }  # fmt: skip
-WITH_FORMS = ("mcp-python-2", "mcp-js-2", "mcp-go")  # the others use a protocol in which the model gets the question
+WITH_FORMS = ("mcp-python-2", "mcp-js-2", "mcp-go", "mcp-java")  # with the others, the model gets the question
 RECEIVED = {"call": "TEA", "stream": ["t", "e", "a"], "question": "When?", "result": "tea at noon"}
 
 # What a distribution's nginx.conf has around a site, with all files in one folder. The header is for the tests.
@@ -129,6 +134,10 @@ def host() -> Agent:
         await began[key].wait()
         return "began"
 
+    @agent.capability("state")
+    async def state(key: str) -> str:
+        return "ended" if ended[key].is_set() else "running"
+
     return agent
 
 
@@ -140,6 +149,16 @@ class Site:
     public: str
     upstreams: dict[str, list[str]]
     authority: Path
+    trust_store: Path
+    node: Node
+
+
+def write_trust_store(authority: Path) -> Path:
+    """Java reads the certificates of authorities only from a key store."""
+    certificate = pkcs12.PKCS12Certificate(load_pem_x509_certificate(authority.read_bytes()), b"authority")
+    store = authority.with_suffix(".p12")
+    store.write_bytes(pkcs12.serialize_java_truststore([certificate], NoEncryption()))
+    return store
 
 
 @contextmanager
@@ -174,7 +193,8 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
         opened.enter_context(patch("mesh.extensions.mcp.progress.HEARTBEAT_S", 0.1))
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
         address = f"127.0.0.1:{listening.getsockname()[1]}"
-        made = Site({}, f"https://{address}{prefix}", {"a2a": [], "mcp": []}, authority.path)
+        trust_store = write_trust_store(authority.path)
+        made = Site({}, f"https://{address}{prefix}", {"a2a": [], "mcp": []}, authority.path, trust_store, nodes[0])
         config = config.replace(f"listen {port} ", f"listen {address} ")
         for kind, gateway in (("a2a", A2AGateway), ("mcp", MCPGateway)):
             made.direct[kind] = (await opened.enter_async_context(gateway(nodes[1], tokens=tokens))).url
@@ -197,9 +217,12 @@ def urls_for(site: Site, client: str) -> list[str]:
 async def run(site: Site, client: str, turn: asyncio.Semaphore) -> list[Any]:
     """Return what the program of a client prints."""
     program, variant = (A2A_CLIENTS | MCP_CLIENTS)[client]
-    is_compiled = program.startswith("go/")
+    is_compiled = program.startswith(("go/", "java/"))
     source = b"" if is_compiled else (PROGRAMS / program).read_bytes()
-    if is_compiled:
+    if program.startswith("java/"):
+        options = [f"-Djavax.net.ssl.trustStore={site.trust_store}", "-XX:TieredStopAtLevel=1"]  # starts faster
+        command = ["java", *options, "--class-path", f"{program}:{program}/libs/*", *variant.split()]
+    elif is_compiled:
         command = [str(INSTALLED / program), variant]
     elif program.endswith(".py"):
         command = [str(INSTALLED / variant / "bin/python"), "-"]
@@ -232,7 +255,7 @@ async def runs(site: Site) -> AsyncIterator[dict[str, asyncio.Task[list[Any]]]]:
     await asyncio.gather(*started.values(), return_exceptions=True)
 
 
-@pytest.mark.parametrize("client", [client for client in A2A_CLIENTS if client != "go-follow"])
+@pytest.mark.parametrize("client", [client for client in A2A_CLIENTS if not client.endswith(("-follow", "-cancel"))])
 async def test_a2a_clients_call_stream_and_answer(site: Site, runs: dict[str, Any], client: str) -> None:
     assert await runs[client] == [RECEIVED] * len(urls_for(site, client)) * 2  # by JSON-RPC and by HTTP+JSON
 
@@ -248,10 +271,25 @@ async def test_an_a2a_client_follows_gets_lists_and_cancels_tasks(site: Site, ru
     assert await runs["go-follow"] == [received] * len(urls_for(site, "go-follow")) * 2
 
 
-@pytest.mark.parametrize("client", MCP_CLIENTS)
+@pytest.mark.parametrize(("client", "prefix"), [("java-0.3-cancel", ""), ("java-1-cancel", "TASK_STATE_")])
+async def test_java_clients_get_and_cancel_a_task(site: Site, runs: dict[str, Any], client: str, prefix: str) -> None:
+    received = {"before": f"{prefix}INPUT_REQUIRED", "after": f"{prefix}CANCELED"}
+    assert await runs[client] == [received] * len(urls_for(site, client)) * 2
+
+
+@pytest.mark.parametrize("client", [client for client in MCP_CLIENTS if client != "mcp-java-legacy"])
 async def test_mcp_clients_call_see_progress_answer_and_cancel(site: Site, runs: dict[str, Any], client: str) -> None:
     received = RECEIVED | {"has_form": client in WITH_FORMS, "cancelled": ["ended", "ended"]}
     assert await runs[client] == [received] * len(urls_for(site, client))
+
+
+async def test_the_legacy_java_client_of_mcp_cancels_only_by_exiting(site: Site, runs: dict[str, Any]) -> None:
+    """The manual warns of that. Otherwise it receives what the other clients do."""
+    visits = await runs["mcp-java-legacy"]
+    for visit in visits:
+        for key in visit.pop("abandoned"):
+            assert await site.node.call("ended", {"key": key}, timeout=NEVER_S) == "ended"
+    assert visits == [RECEIVED | {"states": ["running", "running"]}] * len(urls_for(site, "mcp-java-legacy"))
 
 
 async def test_the_cancels_of_the_go_client_cause_no_warning(site: Site, caplog: pytest.LogCaptureFixture) -> None:

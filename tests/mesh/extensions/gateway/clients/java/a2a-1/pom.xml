@@ -1,0 +1,18 @@
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>tests</groupId>
+  <artifactId>a2a</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>io.github.a2asdk</groupId>
+      <artifactId>a2a-java-sdk-client</artifactId>
+      <version>1.0.0.Alpha3</version>
+    </dependency>
+    <dependency>
+      <groupId>io.github.a2asdk</groupId>
+      <artifactId>a2a-java-sdk-client-transport-rest</artifactId>
+      <version>1.0.0.Alpha3</version>
+    </dependency>
+  </dependencies>
+</project>
