@@ -4,8 +4,8 @@
     python -m tests.mesh.extensions.a2a.kit 9999            # in this checkout; then in the kit's
     python run_tck.py --sut-host http://127.0.0.1:9999
 
-The kit says with the prefix of a message's id what the agent has to do. Its test CARD-STRUCT-001 passes only with
-``legacy_cards=False``; docs/reference/gateways.md explains why.
+The kit says with the prefix of a message's id what the agent has to do. docs/reference/gateways.md has the result, and
+explains the tests that fail.
 """
 
 from __future__ import annotations
