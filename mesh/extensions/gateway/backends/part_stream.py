@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from mesh.messaging.content.part import Part
 
 UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
-VOIDED = "voided"  # the key in the metadata of a part
+VOIDED = "gossamer.voided"  # the key in the metadata of a part
 
 
 class PartStream:
@@ -31,6 +31,8 @@ class PartStream:
         if self._is_behind:
             return
         self._sent.append(part)
+        if VOIDED in part.metadata:  # the agent has passed on a part of another stream, with that stream's positions
+            part = replace(part, metadata={key: value for key, value in part.metadata.items() if key != VOIDED})
         if self._unreported:
             part = replace(part, metadata={**part.metadata, VOIDED: self._unreported})
             self._unreported = []

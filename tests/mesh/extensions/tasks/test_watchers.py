@@ -45,7 +45,7 @@ def kept_parts(stream: list[Any]) -> list[Any]:
     assert isinstance(reply, Reply)
     kept = {}
     for position, part in enumerate(parts):
-        for void in part.metadata.get("voided", ()):
+        for void in part.metadata.get("gossamer.voided", ()):
             del kept[void]
         kept[position] = part
     return list(kept.values())
