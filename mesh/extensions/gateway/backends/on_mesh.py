@@ -17,7 +17,7 @@ from mesh.extensions.agents.results import Marked
 from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
 from mesh.extensions.gateway.backends.conversation_state import ConversationState
 from mesh.extensions.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
-from mesh.extensions.gateway.base.values import to_answer, to_parts, with_parts
+from mesh.extensions.gateway.base.values import NoParameter, to_answer, to_parts, with_parts
 from mesh.extensions.tasks.journal.errors import NotAsked, UnknownTask
 from mesh.messaging.content.part import Part
 from mesh.transport.bounded_dict import BoundedDict
@@ -73,7 +73,7 @@ class MeshBackend:
         if (asking := self._asking.pop(key, None)) is not None:
             return await self._answer(*asking, turn, key)
         offer = await self._offer(connection)
-        arguments = offer.arguments_from(turn.parts, context_id=turn.context)
+        arguments = self._arguments(offer, turn, key)
         if offer.is_task:
             return await self._follow(await access.create(offer, arguments), turn, key, after=0)
         options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent, "returns": Marked}
@@ -98,6 +98,17 @@ class MeshBackend:
         return Reply.of_pieces(
             [[each] for each in to_parts(with_parts(value, is_parts, offer.result))], value, asks=state.asks
         )
+
+    def _arguments(self, offer: Offer, turn: Turn, key: tuple[str, str]) -> dict[str, Any]:
+        try:
+            return offer.arguments_from(turn.parts, context_id=turn.context)
+        except NoParameter:
+            # Nothing was sent, so the question of an imported agent is still open.
+            conversation = self._conversations.get(key)
+            is_asking = conversation is not None and ConversationState.of(conversation.saved).asks
+            if is_asking and turn.on_refusal is not None:
+                turn.on_refusal()
+            raise
 
     async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
         """Answer a question. If the answer is refused, the next turn still belongs to this task."""

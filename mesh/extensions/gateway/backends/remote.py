@@ -9,6 +9,7 @@ from typing import Any
 
 from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
 from mesh.extensions.gateway.backends.part_stream import PartStream
+from mesh.extensions.gateway.base.values import NoParameter
 from mesh.messaging.content.part import Part
 from mesh.transport.tasks import cancel_and_wait
 
@@ -45,8 +46,8 @@ class Remote:
     async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply, None]:
         """Like ``reply``, but yield each ``Part`` as it arrives, and the complete ``Reply`` last.
 
-        If the agent withdraws parts, as when a step is retried, ``metadata["voided"]`` of the next part has their
-        positions in this stream, from 0.
+        If the agent withdraws parts, as when a step is retried, ``metadata["gossamer.voided"]`` of the next part has
+        their positions in this stream, from 0.
 
         If the reader lags by 1000 parts, the remaining parts come only with the ``Reply``.
         """
@@ -96,6 +97,9 @@ class Remote:
             self._pending = [*queued, *self._pending]
         if refused.is_set():
             return await self._backend.send(self._connection, turn)
+        if queued and isinstance(reply.raw, NoParameter):
+            remedy = "The turn includes observed messages; to drop them, start anew with `node.remote`"
+            return replace(reply, error=f"{reply.error}. {remedy}")
         return reply
 
 

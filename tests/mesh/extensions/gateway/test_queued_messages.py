@@ -15,7 +15,7 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 from a2a.types import AgentCard
 from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError
 
-from gossamer import Agent, Conversation, HandlerFailed, Node, NotAsked, Remote, Reply, TaskContext
+from gossamer import Agent, Conversation, HandlerFailed, Node, NotAsked, Part, Remote, Reply, TaskContext
 from mesh.extensions.a2a.backend import A2ABackend
 from mesh.extensions.a2a.gateway import A2AGateway
 from mesh.extensions.gateway.backends.local import LocalBackend
@@ -201,3 +201,30 @@ async def test_a_stream_names_the_parts_of_a_failed_try(route: str) -> None:
         for text in ("Tea is hot.", ""):
             stream = [item async for item in remote.reply_stream({"text": text})]
             assert "".join(part.text for part in kept_parts(stream)) == text
+
+
+@each_route
+async def test_observed_data_that_contradicts_an_answer_does_not_block_it(route: str) -> None:
+    async with talking(interviewer([dict[str, str]]), route) as (remote, _, _):
+        await remote.reply("begin")
+        await remote.observe({"item": "coffee"})
+        assert (await remote.reply({"item": "tea"})).text == "{'item': 'tea'}"
+
+
+async def test_an_error_names_observed_messages_that_fit_no_parameter() -> None:
+    async with talking(interviewer([]), "mesh") as (remote, _, _):
+        await remote.observe({"count": 40})
+        assert "observed messages" in (await remote.reply("begin")).error
+
+
+async def test_a_part_from_another_stream_withdraws_nothing() -> None:
+    agent = Agent("relay")
+
+    @agent.task("relay")
+    async def relay(ctx: TaskContext, text: str) -> None:
+        ctx.emit("Intro: ")
+        ctx.emit(Part(text="right", metadata={"gossamer.voided": [0], "voided": "its own"}))
+
+    async with talking(agent, "mesh") as (remote, _, _):
+        *parts, _ = [item async for item in remote.reply_stream("begin")]
+    assert [part.metadata for part in parts] == [{}, {"voided": "its own"}]
