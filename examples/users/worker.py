@@ -4,13 +4,14 @@ It drafts a report, asks its user, and publishes it. docs/guides/many-users.md h
 """
 
 import asyncio
-from collections.abc import Iterable
+import logging
+from collections.abc import Iterable, Iterator
+from contextlib import AsyncExitStack, contextmanager
 
-from gossamer import Agent, Fatal, NodeId, QuotaExceeded, TaskContext
+from gossamer import Agent, Fatal, NodeId, Quota, QuotaExceeded, RetryAfter, TaskContext
 
 TTL_S = 10  # the units that a crashed worker was using return after this time
 RETIRE_S = 30  # and its idle units after this time, unless it restarts
-TAKEOVER_WAIT_S = 600  # how long an interrupted draft waits for a unit
 ANSWER_S = 3600  # a paused task uses no quota, so this limits how many a user can leave open
 KEEP_S = 3600  # how long an ended task stays on disk, including a refused one
 
@@ -44,23 +45,53 @@ async def recover_units(worker: NodeId) -> None:
         accounts.node.retire(worker)
 
 
-def agent_for(user: str) -> Agent:
-    """Return the agent of one user. No function takes the user as an argument, since a client could forge that."""
-    agent = Agent("writer", namespace=user)
+async def hold_unit(stack: AsyncExitStack, quota: Quota, wait: float) -> bool:
+    """Hold a unit until ``stack`` closes. Returns false if all are in use."""
+    while True:
+        try:
+            await stack.enter_async_context(quota.hold(ttl=TTL_S, wait=wait))
+            return True
+        except QuotaExceeded as exceeded:
+            absent = offline(exceeded.holders)
+        if not absent:
+            return False
+        await recover_units(absent[0])
 
-    async def draft(ctx: TaskContext, topic: str, pages: int) -> str:
-        drafts = agent.node.namespace(user).quota("drafts")
-        # New work is refused. After a takeover, the task waits for the unit that it had.
-        wait = 0 if ctx.epoch == 1 else TAKEOVER_WAIT_S
-        while True:
-            try:
-                async with drafts.hold(ttl=TTL_S, wait=wait):
-                    return await write(ctx, topic, pages)
-            except QuotaExceeded as exceeded:
-                absent = offline(exceeded.holders)
-            if not absent:
-                raise Fatal(f"your quota of drafts ({drafts.limit} at a time) is in use; try later")
-            await recover_units(absent[0])
+
+@contextmanager
+def hidden_errors() -> Iterator[None]:
+    """Users see the error of a task, and that of a library may contain your keys. Only the log gets those."""
+    try:
+        yield
+    except (Fatal, RetryAfter):
+        raise
+    except Exception:
+        logging.getLogger("writer").exception("a draft has failed")
+        raise RuntimeError("the draft has failed; try later") from None
+
+
+async def draft(ctx: TaskContext, user: str, topic: str, pages: int) -> str:
+    drafts = accounts.node.namespace(user).quota("drafts")
+    async with AsyncExitStack() as stack:
+        has_unit = False
+
+        async def acquire(wait: float) -> bool:
+            nonlocal has_unit
+            has_unit = await hold_unit(stack, drafts, wait)
+            return has_unit
+
+        # The admission is recorded. After a retry or a crash, the task waits for a unit instead.
+        if not await ctx.step("admit", acquire, 0):
+            raise Fatal(f"your quota of drafts ({drafts.limit} at a time) is in use; try later")
+        while not has_unit:
+            await acquire(2 * TTL_S)
+        with hidden_errors():
+            return await write(ctx, topic, pages)
+
+
+def agent_for(user: str) -> Agent:
+    """Return the agent of one user. The user is no argument of a task, since a client could forge that."""
+    agent = Agent("writer", namespace=user)
 
     async def publish(text: str) -> None:
         space = agent.node.namespace(user).space()
@@ -70,7 +101,7 @@ def agent_for(user: str) -> Agent:
     @agent.task("report", exclusive=True, keep=KEEP_S)
     async def report(ctx: TaskContext, topic: str, pages: int = 1) -> str:
         """Draft a report, and publish it if you agree."""
-        text = await ctx.step("draft", draft, ctx, topic, pages)
+        text = await ctx.step("draft", draft, ctx, user, topic, pages)
         try:
             is_approved = await ctx.ask("Publish this?", text, returns=bool, timeout=ANSWER_S)
         except TimeoutError:

@@ -3,8 +3,6 @@
 import asyncio
 import json
 import re
-import shutil
-import textwrap
 import tomllib
 import uuid
 from contextlib import AsyncExitStack, ExitStack
@@ -296,7 +294,7 @@ async def test_a_new_webhook_does_not_read_those_of_other_tasks(service, monkeyp
 
 def test_the_guide_quotes_the_example():
     (code,) = (text for kind, text in blocks(GUIDE) if kind == "python")
-    assert textwrap.indent(code, "    ") in (EXAMPLE / "worker.py").read_text()
+    assert code in (EXAMPLE / "worker.py").read_text()
 
 
 @pytest.mark.slow
@@ -313,8 +311,7 @@ def test_the_guide_runs_as_typed_and_in_order(tmp_path):
         listed = f"gossamer agents --namespace {namespace} --data front | grep -w {node}"
         eventually(lambda: reader.succeeds(listed), within_s=120)
 
-    shutil.copy(EXAMPLE / "worker.py", tmp_path)
-    for name in ("client.py", "front.toml"):
+    for name in ("all_agents.py", "client.py", "front.toml", "worker.py"):
         (tmp_path / name).write_text(with_free_ports((EXAMPLE / name).read_text()))
     console = with_free_ports("".join(text for kind, text in blocks(GUIDE) if kind == "console"))
     with ExitStack() as cleanup:

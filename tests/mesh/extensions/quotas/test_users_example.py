@@ -122,3 +122,33 @@ def test_the_quota_holds_and_returns(seed, monkeypatch):
         submit(3, pages=10)
         finish()
         assert {user: peak(model.drafts, user) for user in LIMITS} == LIMITS
+
+
+def test_a_draft_that_is_retried_waits_for_newer_work_and_hides_its_error(monkeypatch):
+    tries = []
+
+    async def write(ctx, topic, pages):
+        tries.append(topic)
+        if topic == "broken" or len(tries) == 1:
+            raise ConnectionError("https://model.example/?key=SECRET")
+        await asyncio.sleep(pages)
+        return topic
+
+    monkeypatch.setattr(worker, "write", write)
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        host.node.add(worker.accounts)
+        world.run_for(3)
+        world.run(host.node.call("add-user", {"name": "ada", "drafts": 1}, agent="accounts"))
+        world.run_for(1)
+
+        def submit(topic, pages=1):
+            return world.run(host.node.submit("report", {"topic": topic, "pages": pages}, namespace="ada"))
+
+        first = submit("first")
+        world.run_until(lambda: tries, within=5)
+        world.run_for(0.05)
+        submit("second", pages=100)
+        assert world.run(approve(first), within=300) == "published"
+        assert tries == ["first", "second", "first"]
+        assert world.run(approve(submit("broken")), within=300) == "RuntimeError: the draft has failed; try later"
