@@ -64,7 +64,10 @@ if os.environ.get("GOSSAMER_TEST_EAGER"):
 
 WORLDS = ("checkers", "cost", "endurance", "mutants", "nemesis", "report", "scenarios", "shrink", "stateful")
 PURE = ("tests/crdt/", "tests/fuzz/", "tests/mesh/protocol/", *(f"tests/sim/test_{each}.py" for each in WORLDS))
-AS_PYTHON = ("tests/crdt/test_as_python.py", "tests/crdt/test_golden.py")  # what another Python may do otherwise
+AS_PYTHON = (
+    "tests/crdt/test_builtin_interfaces.py",
+    "tests/crdt/test_golden.py",
+)  # what another Python may do otherwise
 
 
 @pytest.hookimpl(optionalhook=True)

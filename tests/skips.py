@@ -14,7 +14,7 @@ EXCUSED = {
     "*/test_registry_drivers.py::*Dnsmasq]": "nodes only read DNS, so the tests that write do not apply",
     "*/test_registry_drivers.py::*None*": "real nodes need a server; simulated ones use the registry in memory",
     "*::test_histories_of_etcd_get_their_published_verdicts*": "the histories are Porcupine's, and are not shipped",
-    "*/test_beside_others.py::test_a_whole_session*": "the editing traces are not shipped; see GOSSAMER_TRACES",
+    "*/test_texts_against_libraries.py::test_a_whole_session*": "the traces are not shipped; see GOSSAMER_TRACES",
 }
 
 

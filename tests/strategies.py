@@ -20,8 +20,8 @@ from crdt.core.path import as_steps
 from crdt.engine.retirement import Barrier
 from crdt.sequence.purge import Purge
 from tests import inside
-from tests.acts import ACTORS, ARGUMENTS, PATHS, Action, actions, perform, random_argument
 from tests.crdt.oracle import Operation
+from tests.document_actions import ACTORS, ARGUMENTS, PATHS, Action, actions, perform, random_argument
 from tests.laws import told
 
 scalars = (

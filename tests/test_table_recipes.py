@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.mesh.extensions.observe.web.served import served
+from tests.mesh.extensions.observe.web.page_nodes import served
 from tests.test_docs import blocks
 
 *RECIPES, DATA_FRAME, DATETIMES = (text for _, text in blocks("docs/guides/table-recipes.md"))

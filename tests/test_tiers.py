@@ -40,7 +40,7 @@ def test_the_tiers_divide_all_tests_and_the_fast_one_has_each_feature():
 
 def test_the_gate_has_one_case_of_a_heavy_test_and_all_rules_of_imports():
     heavy = [f"tests/sim/test_scenarios.py::test_a_shipped_story_holds[{case}]" for case in "abc"]
-    rules = [f"tests/test_house.py::test_arrows_of_import_point_down[{case}]" for case in "abc"]
+    rules = [f"tests/test_source_rules.py::test_arrows_of_import_point_down[{case}]" for case in "abc"]
     assert selected("rest", heavy + rules) == heavy[:1] + rules
     assert selected("cases", heavy + rules) == heavy[1:]
 

@@ -46,15 +46,15 @@ ESSENTIAL = (
 # These need packages that `make test` does not install, or root, or they share a fixture that takes seconds.
 NEVER_FAST = (
     "tests/browser/",
-    "tests/crdt/test_beside_others.py",
+    "tests/crdt/test_texts_against_libraries.py",
     "tests/deploy/",
     "tests/lan/",
     "tests/mesh/extensions/dask/test_cluster.py",
     "tests/mesh/state/test_full_volume.py",
     "tests/released/",
     "tests/sim/libraries/",
-    "tests/test_frozen.py",
-    "tests/test_house.py",
+    "tests/test_pyinstaller.py",
+    "tests/test_source_rules.py",
     "tests/test_packages.py",
     "tests/test_stages.py",
     "tests/test_user_types.py",
@@ -68,7 +68,7 @@ NEVER_FAST = (
 # These connect gossamer to other software. The gate runs only their fast tests.
 INTEGRATIONS = (
     "tests/browser/",
-    "tests/crdt/test_beside_others.py",
+    "tests/crdt/test_texts_against_libraries.py",
     "tests/deploy/",
     "tests/lan/",
     "tests/mesh/extensions/a2a/",
@@ -81,7 +81,7 @@ INTEGRATIONS = (
     "tests/mesh/extensions/registries/",
     "tests/mesh/extensions/yjs/",
     "tests/sim/libraries/",
-    "tests/test_frozen.py",
+    "tests/test_pyinstaller.py",
     "tests/test_web_apps.py",
     "tests/test_web_tables.py",
 )

@@ -3,7 +3,7 @@
 The value types rely on that causal order, but changes arrive in any order and repeatedly. ``_apply_each`` handles all
 cases, and is the one to read first. Nearly all batches, however, are the next changes of one actor with nothing
 missing. ``_apply_run`` does the bookkeeping for such a batch only once, and ``apply`` handles a single operation
-without a call. ``tests/crdt/test_lanes.py`` checks that the three agree.
+without a call. ``tests/crdt/test_fast_paths.py`` checks that the three agree.
 """
 
 from __future__ import annotations

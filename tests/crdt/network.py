@@ -11,8 +11,8 @@ from typing import Any
 from crdt import Change, Document, HistoryCut, LogClosed, VectorClock
 from crdt.types.cursor import Cursor
 from tests import inside
-from tests.acts import ACTORS, PATHS, Action, random_argument
 from tests.crdt.oracle import conflicts_of, layout, value_of
+from tests.document_actions import ACTORS, PATHS, Action, random_argument
 from tests.laws import require_join_laws, require_same, require_sound, state, told
 from tests.strategies import History, Replica
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from tests.acts import ACTORS, ELEMENTS
+from tests.document_actions import ACTORS, ELEMENTS
 
 FIRST: list[tuple[Any, ...]] = [  # everybody has written, and everybody has heard of everybody
     *(("do", at, [("register", ("z",), at)], False) for at in range(3)),

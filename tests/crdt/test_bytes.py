@@ -16,7 +16,7 @@ from crdt import Change, CrdtError, Document, InvalidBytes, UnknownOperation
 from crdt.core import value as module
 from crdt.core.hlc import HLC_MAX
 from crdt.core.value import check_every_packed, check_packed, pack, unpack
-from tests.crdt.steps import lines_run
+from tests.crdt.line_counts import lines_run
 from tests.laws import require_sound, state
 from tests.strategies import History, histories, values
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crdt import Document, InvalidValue
-from tests.crdt.company import apart, meet
+from tests.crdt.replicas import apart, meet
 
 
 @pytest.mark.parametrize("kind", ["text", "list"])

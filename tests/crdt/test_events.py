@@ -11,9 +11,9 @@ from hypothesis import HealthCheck, given, settings
 
 from crdt import ActorReused, fold
 from crdt.core.value import canonical
-from tests.acts import random_argument
-from tests.crdt.company import apart, tell
 from tests.crdt.oracle import KINDS
+from tests.crdt.replicas import apart, tell
+from tests.document_actions import random_argument
 from tests.laws import told
 from tests.strategies import History, histories, run
 

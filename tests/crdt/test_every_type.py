@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from crdt import Change, CrdtError, Document
 from crdt.types.handle import HANDLES
-from tests.crdt.company import apart
+from tests.crdt.replicas import apart
 from tests.laws import require_join_laws, require_same, require_sound, state, told
 
 ARGUMENTS: dict[str, tuple[Any, ...]] = {  # by annotation

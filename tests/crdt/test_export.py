@@ -31,8 +31,8 @@ from crdt import (
     TypeClash,
 )
 from crdt.types.counter import CounterStore
-from tests.crdt.company import apart, meet
 from tests.crdt.network import ALL, Network
+from tests.crdt.replicas import apart, meet
 from tests.strategies import values, wire
 from tests.test_docs import ROOT
 

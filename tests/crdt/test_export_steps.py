@@ -22,7 +22,7 @@ from crdt.export.entries import MemorySpool
 from crdt.export.restore import Restore
 from crdt.export.scanner import Scanner
 from crdt.export.writes import finish
-from tests.crdt.company import apart, meet
+from tests.crdt.replicas import apart, meet
 from tests.crdt.test_export import DAMAGED, SEEDS, exported, scribble
 from tests.crdt.test_export_tables import declare, use
 

@@ -18,8 +18,8 @@ from crdt.types.counter import Increment
 from crdt.types.map import Delete
 from crdt.types.register import Write
 from crdt.types.text import EraseText, InsertText
-from tests.crdt.company import apart, meet
-from tests.crdt.steps import lines_run
+from tests.crdt.line_counts import lines_run
+from tests.crdt.replicas import apart, meet
 from tests.laws import require_same, require_sound, state
 
 some = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])

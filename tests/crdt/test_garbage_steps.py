@@ -10,9 +10,9 @@ import pytest
 
 from crdt import Document, Map, TransactionOpen
 from crdt.sequence import purge
-from tests.crdt.company import known, tell
 from tests.crdt.oracle import value_of
 from tests.crdt.removals import FIRST, FORGETFUL, removing
+from tests.crdt.replicas import known, tell
 from tests.crdt.test_purge import require_ordered
 from tests.laws import require_same, require_sound, state
 from tests.strategies import run, wire

@@ -7,10 +7,10 @@ import random
 import pytest
 
 from crdt import Document
-from tests.crdt.company import collected, known, meet, tell
+from tests.crdt.line_counts import lines_run
 from tests.crdt.oracle import value_of
 from tests.crdt.removals import FIRST, FORGETFUL, removing
-from tests.crdt.steps import lines_run
+from tests.crdt.replicas import collected, known, meet, tell
 from tests.laws import joined, require_join_laws, require_same, require_sound
 from tests.strategies import run, wire
 

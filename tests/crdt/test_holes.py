@@ -12,7 +12,7 @@ from crdt.engine import holes, paging
 from crdt.engine.holes import Coverage, Hole
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.spool import Spool
-from tests.acts import ACTORS, ARGUMENTS, perform, random_argument
+from tests.document_actions import ACTORS, ARGUMENTS, perform, random_argument
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from crdt import Document, Event, fold
 from crdt.core.value import canonical
-from tests.acts import Action, actions, perform
-from tests.crdt.company import apart
+from tests.crdt.replicas import apart
+from tests.document_actions import Action, actions, perform
 from tests.strategies import History, histories, wire
 
 

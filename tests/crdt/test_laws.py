@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from crdt import Document, fold
 from tests import inside
-from tests.acts import ACTORS, PATHS
 from tests.crdt.oracle import KINDS, live, rights, survive, value_of
+from tests.document_actions import ACTORS, PATHS
 from tests.laws import joined, require_join_laws, require_same, require_sound, state
 from tests.strategies import History, histories, narrow_histories, random_steps, run, wire
 

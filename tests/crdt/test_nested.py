@@ -23,7 +23,7 @@ from crdt import (
 )
 from crdt.types.handle import HANDLES
 from tests import inside
-from tests.crdt.company import apart, collected, known, meet, tell
+from tests.crdt.replicas import apart, collected, known, meet, tell
 from tests.laws import joined, require_same, require_sound, state
 from tests.strategies import wire
 

@@ -10,10 +10,10 @@ from crdt.sequence.purge import Purge
 from crdt.types.bounded import ForgetBounded
 from crdt.types.counter import Forget
 from crdt.types.remove_wins_set import Settle
-from tests.acts import PATHS
 from tests.crdt.network import ALL, Network
 from tests.crdt.oracle import KINDS
 from tests.crdt.removals import FORGETFUL
+from tests.document_actions import PATHS
 
 FORGETTING = (Forget, ForgetBounded, Purge, Settle)
 

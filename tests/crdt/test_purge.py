@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from crdt import Document
 from crdt.sequence.union import Piece, lacking
-from tests.crdt.company import collected, known, tell
 from tests.crdt.removals import FIRST, removing
+from tests.crdt.replicas import collected, known, tell
 from tests.laws import joined, require_same, require_sound
 from tests.strategies import History, run
 

@@ -9,9 +9,9 @@ import pytest
 
 from crdt import Change, Document, InvalidValue, LogClosed
 from tests import inside
-from tests.acts import ACTORS
-from tests.crdt.company import collected, known, tell
 from tests.crdt.removals import FORGETFUL, removing
+from tests.crdt.replicas import collected, known, tell
+from tests.document_actions import ACTORS
 from tests.laws import require_same, require_sound
 from tests.strategies import History, Replica, wire
 

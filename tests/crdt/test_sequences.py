@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from crdt import VALUE_BYTES_MAX, Change, ChangeTooLarge, Document, InvalidValue, Map, TypeClash
 from crdt.sequence.fugue import SPAN_MAX
 from tests import inside
-from tests.crdt.company import apart, meet
+from tests.crdt.replicas import apart, meet
 from tests.laws import require_same, require_sound, state
 from tests.strategies import wire
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.test_house import imports, located, sources
+from tests.test_source_rules import imports, located, sources
 
 BELOW = {"core": (), "sequence": ("core",), "types": ("core", "sequence"), "engine": ("core", "sequence", "types")}
 

@@ -7,7 +7,7 @@ import pytest
 from crdt import BoundExceeded, Document, InvalidValue, TypeClash
 from crdt.types.counter import AMOUNT_MAX
 from tests import inside
-from tests.crdt.company import apart, meet
+from tests.crdt.replicas import apart, meet
 
 
 def test_a_counter_sums_and_a_removal_takes_what_it_saw_once() -> None:

@@ -15,8 +15,8 @@ import pytest
 from crdt import Change, Document
 from crdt.engine.fingerprint import Fingerprint, Hasher
 from crdt.engine.snapshot import SORTED_KEYS, STEP_OBJECTS
-from tests.crdt.company import apart, meet
 from tests.crdt.forgeries import COMMUTING, ORDER_DEPENDENT, edit, purge, purge_of
+from tests.crdt.replicas import apart, meet
 from tests.laws import require_sound, told
 
 SEEDS = pytest.mark.parametrize("seeds", [30, pytest.param(3000, marks=pytest.mark.soak)])

@@ -15,8 +15,8 @@ from crdt.sequence.nested import ListStore
 from crdt.types.text import TextStore
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
-from tests.acts import Action, edit_inside, random_argument
-from tests.crdt.company import collected, known, tell
+from tests.crdt.replicas import collected, known, tell
+from tests.document_actions import Action, edit_inside, random_argument
 from tests.laws import require_same, require_sound, state
 from tests.strategies import random_steps, run
 

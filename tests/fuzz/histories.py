@@ -6,9 +6,9 @@ import random
 from typing import Any
 
 from crdt import Document
-from tests.acts import PATHS
 from tests.crdt.network import ALL, Network
 from tests.crdt.oracle import value_of
+from tests.document_actions import PATHS
 from tests.laws import joined, require_join_laws, require_same, require_sound, state
 from tests.strategies import random_steps, run, wire
 

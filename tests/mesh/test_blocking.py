@@ -19,7 +19,7 @@ from crdt import InvalidValue
 from crdt.types.add_wins_set import SetStore
 from mesh import Misuse, Node
 from mesh.base.errors import Closed, UnknownMember
-from tests.crdt.test_as_python import OURS, WORDS, made, outcome
+from tests.crdt.test_builtin_interfaces import OURS, WORDS, made, outcome
 
 
 def quiet(name: str, **more: Any) -> Node:

@@ -21,11 +21,11 @@ from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
 from mesh.transport.identity import Identity
 from mesh.transport.timeouts import STEPS, Countdown
 from tests import inside
-from tests.box import MESH, QuickSuite
+from tests.core_node import MESH, QuickSuite
 from tests.fake_env import FakeEnv
 from tests.mesh.test_firewalls import sell
 from tests.transport.discovery import announcement
-from tests.transport.town import Net, Node
+from tests.transport.memory_network import Net, Node
 
 OTHERS = [Identity(bytes([number]) * 32, QuickSuite()) for number in range(1, 200)]
 KNOWN = MEMBERS_FEW + 8

@@ -10,7 +10,7 @@ from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
 from mesh.state.replica.compaction.compactor import compact, spans_of
 from tests import inside
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.transport.sockets import WAIT_S
 
 KEYS, VALUE_BYTES = 250, 200_000

@@ -6,7 +6,7 @@ import pytest
 
 from gossamer import MembersMissing, Node, PeerRefused
 from mesh.core.node import system_env
-from tests.lan.hostile.middle import Middle
+from tests.lan.hostile.interceptors import Middle
 
 REMEDY = "must pass TCP through"
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}

@@ -13,7 +13,7 @@ import pytest
 from sim import World, scenario
 from sim.tools.swarm import Result, SeedBatch, run_in_subprocess, swarm
 
-STORIES = Path(__file__).with_name("stories.py")
+STORIES = Path(__file__).with_name("toy_scenarios.py")
 NAME = f"{STORIES}::breaks-sometimes"
 SEEDS = range(16)
 

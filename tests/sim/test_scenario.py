@@ -21,10 +21,10 @@ from sim.tools.determinism import check
 from sim.tools.shrink import Size
 from sim.tools.summary import Summary
 from sim.tools.swarm import is_checked, swarm
-from tests.sim.stories import breaks_sometimes, holds
 from tests.sim.toy import Toy
+from tests.sim.toy_scenarios import breaks_sometimes, holds
 
-STORIES = str(Path(__file__).with_name("stories.py"))
+STORIES = str(Path(__file__).with_name("toy_scenarios.py"))
 
 
 @scenario(nodes=2, seeds=range(2), program=Toy)

@@ -8,7 +8,7 @@ from mesh.transport.base import Hint, Lane
 from mesh.transport.config import DialerConfig
 from mesh.transport.identity import Identity
 from tests import inside
-from tests.transport.town import Net, Node
+from tests.transport.memory_network import Net, Node
 
 
 def test_a_wish_is_granted_at_once() -> None:

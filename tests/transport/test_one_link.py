@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from mesh.transport.base import Hint
 from mesh.transport.memory import MemoryConduit
 from tests import inside
-from tests.transport.town import Net, Node
+from tests.transport.memory_network import Net, Node
 
 
 @settings(max_examples=60, deadline=None)

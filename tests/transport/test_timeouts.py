@@ -10,7 +10,7 @@ import pytest
 from mesh.transport.base import SECOND, DialFailed, DialFault
 from mesh.transport.memory import MemoryNetwork
 from mesh.transport.network.websocket import WebSocketTransport
-from tests.transport.town import Net, Node
+from tests.transport.memory_network import Net, Node
 
 
 @pytest.mark.parametrize(("was_accepted", "limits_s"), [(True, [4, 8, 16, 16]), (False, [4, 4, 4, 4])])

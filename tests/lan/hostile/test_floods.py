@@ -15,8 +15,8 @@ from mesh.protocol import record
 from mesh.transport.base import Lane
 from mesh.transport.identity import Identity, Origin
 from mesh.transport.system_env import SystemEnv
-from tests.lan.hostile.liar import Liar
-from tests.lan.hostile.stranger import secret_mesh
+from tests.lan.hostile.byzantine_member import Liar
+from tests.lan.hostile.outsider import secret_mesh
 from tests.lan.hostile.victim import unmoved
 from tests.lan.lan import SECRET, Host, Loopback
 

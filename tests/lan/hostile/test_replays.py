@@ -18,9 +18,9 @@ from mesh.transport.identity import Identity
 from mesh.transport.link import EstablishedLink
 from mesh.transport.opening import Opening
 from mesh.transport.system_env import SystemEnv
-from tests.lan.hostile.liar import Liar, vector_of
-from tests.lan.hostile.middle import Middle, Tap
-from tests.lan.hostile.stranger import Raw, Stranger, secret_mesh
+from tests.lan.hostile.byzantine_member import Liar, vector_of
+from tests.lan.hostile.interceptors import Middle, Tap
+from tests.lan.hostile.outsider import Raw, Stranger, secret_mesh
 from tests.lan.hostile.victim import refused, unmoved
 from tests.lan.lan import SECRET, Loopback, bound, eventually
 

@@ -21,7 +21,7 @@ from mesh import Member
 from mesh.cli.__main__ import run
 from tests import inside
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import ME, FakeNode, served
+from tests.mesh.cli.fake_node import ME, FakeNode, served
 
 ROOT = Path(__file__).resolve().parents[3]
 

@@ -27,7 +27,7 @@ from mesh.control.session import Kind, pack, unpack
 from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from mesh.transport.identity import NodeId, Origin
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
+from tests.mesh.cli.fake_node import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
 
 
 async def ask(data: Path, do: str, **fields: Any) -> Any:

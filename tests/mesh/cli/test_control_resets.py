@@ -16,7 +16,7 @@ from mesh.control.errors import ConnectionLost
 from mesh.control.session import Kind, pack
 from mesh.control.socket_session import HELLO, frame
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import FakeNode, served
+from tests.mesh.cli.fake_node import FakeNode, served
 
 # -- a node that goes away ---------------------------------------------------------------------------------------------
 from tests.mesh.cli.test_control import ask

@@ -11,7 +11,7 @@ from mesh.cli.output import event_lines
 from mesh.core.diagnosis import Finding
 from mesh.protocol.facts import Fact, MemberDown, MemberSuspect, MemberUp, PartitionSuspected, PeerRefused
 from mesh.transport.identity import NodeId
-from tests.mesh.cli.fake import ME, OTHER, FakeNode
+from tests.mesh.cli.fake_node import ME, OTHER, FakeNode
 
 BOB = NodeId(bytes(range(2, 34)))
 

@@ -12,7 +12,7 @@ import pytest
 
 from mesh.cli.__main__ import run
 from mesh.control.data_directories import SOCKET, announce
-from tests.mesh.cli.fake import served
+from tests.mesh.cli.fake_node import served
 
 
 def write(writer: asyncio.StreamWriter, message: Any) -> None:

@@ -25,7 +25,7 @@ from gossamer import Node
 from mesh.control import requests
 from mesh.control.connection import Client
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL, SMALL_BACKLOG, serving
 

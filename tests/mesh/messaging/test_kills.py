@@ -36,7 +36,7 @@ class End:
 
     async def start(self) -> str:
         self.process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.mesh.messaging.courier", self.role, *self._arguments, cwd=ROOT,
+            sys.executable, "-m", "tests.mesh.messaging.peer_process", self.role, *self._arguments, cwd=ROOT,
             stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, limit=1 << 24,
         )  # fmt: skip
         return str((await self._line())["id"])

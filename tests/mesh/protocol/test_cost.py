@@ -9,7 +9,7 @@ from mesh.protocol.antientropy import AntiEntropyConfig
 from mesh.protocol.prober import ProberConfig
 from mesh.transport.base import SECOND
 from tests import inside
-from tests.pair import Wire
+from tests.core_network import Wire
 
 QUIET_S = ProberConfig().quiet_ms / 1000
 ROUND_S = 0.8 * AntiEntropyConfig().round_s

@@ -15,7 +15,7 @@ from mesh.protocol.members import ALIVE, DOWN, LEFT, MEMBERS_FEW
 from mesh.protocol.record import sign
 from mesh.protocol.roster import Roster
 from mesh.transport.identity import Identity
-from tests.box import MESH, QuickSuite
+from tests.core_node import MESH, QuickSuite
 
 OTHERS = 6 * MEMBERS_FEW
 

@@ -19,8 +19,8 @@ from mesh.protocol.stack import Stack, StackConfig
 from mesh.protocol.swim import SwimConfig
 from mesh.transport.base import SECOND
 from mesh.transport.identity import Identity, NodeId, Origin
-from tests.box import MESH, QuickSuite
-from tests.pair import Wire
+from tests.core_network import Wire
+from tests.core_node import MESH, QuickSuite
 
 CAST = sorted((Identity(hashlib.sha256(bytes([n])).digest(), QuickSuite()) for n in range(5)), key=lambda each: each.id)
 ME, *OTHERS = CAST

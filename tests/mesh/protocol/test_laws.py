@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from mesh.protocol.effects import Started
 from mesh.protocol.facts import MemberDown, MemberSuspect, MemberUp
 from mesh.protocol.members import State
-from tests.box import Box
-from tests.pair import Wire
+from tests.core_network import Wire
+from tests.core_node import Box
 
 NAMES = "abcde"
 

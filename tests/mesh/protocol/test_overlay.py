@@ -13,7 +13,7 @@ from mesh.protocol.hyparview import DUTY, HyParView, HyParViewConfig
 from mesh.protocol.members import MemberChanged, State
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
-from tests.pair import Wire
+from tests.core_network import Wire
 
 
 def grown(size: int, seed: int = 1, *, apart_ms: float = 0.0) -> Wire:

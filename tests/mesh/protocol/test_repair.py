@@ -16,8 +16,8 @@ from mesh.protocol.logs import NOTHING, Logs
 from mesh.protocol.stack import Stack, StackConfig
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import Identity, NodeId, Origin
-from tests.box import MESH, QuickSuite
-from tests.pair import Wire
+from tests.core_network import Wire
+from tests.core_node import MESH, QuickSuite
 
 CAST = [Identity(hashlib.sha256(bytes([n])).digest(), QuickSuite()) for n in range(4)]
 ME, ANN, BOB, CID = CAST

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.pair import Wire
+from tests.core_network import Wire
 
 FOLDER = Path(__file__).parents[2] / "transcripts"
 

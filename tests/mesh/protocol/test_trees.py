@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from mesh.transport.base import MILLISECOND, SECOND
+from tests.core_network import Wire
 from tests.mesh.protocol.test_overlay import grown, is_connected
-from tests.pair import Wire
 
 APART_MS = 80.0
 

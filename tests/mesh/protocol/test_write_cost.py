@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from mesh.base.messages import Graft, IHave, Listen, Prune, Vector, Want
 from mesh.protocol.frame_sources import TellersConfig
+from tests.core_network import Wire
 from tests.mesh.protocol.test_overlay import grown
-from tests.pair import Wire
 
 SMALL = (IHave, Graft, Prune, Want, Vector, Listen)
 

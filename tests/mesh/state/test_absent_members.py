@@ -12,7 +12,7 @@ from sim import SimNode, World
 from sim.convergence import converged, everybody_sees_everybody
 from sim.scenarios.rights import agree
 from tests import inside
-from tests.mesh.state.bench import Peer, frames_of, pair, slot_of
+from tests.mesh.state.harness import Peer, frames_of, pair, slot_of
 
 BOUND = 4096
 LIMITS = {"fold_frames": 8, "absent_log_bytes_max": BOUND, "durable_every_s": 0.3, "gc_interval_s": 3.0}

@@ -12,7 +12,7 @@ from mesh.protocol.facts import (
     WritesLost,
 )
 from mesh.state.base import records
-from tests.mesh.state.bench import Peer, Table, frames_of, own_log_seen, pair, slot_of
+from tests.mesh.state.harness import Peer, Table, frames_of, own_log_seen, pair, slot_of
 
 
 def test_a_restored_backup_starts_a_new_log_and_fetches_what_it_forgot() -> None:

@@ -26,7 +26,7 @@ from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
 from mesh.transport.runtime.worker_process import WorkerProcess
 from tests import inside
-from tests.mesh.state.bench import MESH, Peer, Table, forged, slot_of, write
+from tests.mesh.state.harness import MESH, Peer, Table, forged, slot_of, write
 
 
 def count_frames(peer: Peer) -> int:

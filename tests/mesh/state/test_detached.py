@@ -15,7 +15,7 @@ import pytest
 from gossamer import StorageFault
 from gossamer.sim import World
 from mesh.state.replica.model.stored_blocks import StoredBlocks
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import (
     CONFIG,
     Sale,

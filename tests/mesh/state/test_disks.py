@@ -14,7 +14,7 @@ from mesh.protocol.facts import (
 )
 from mesh.state.disk.memory import MemoryStorage
 from tests import inside
-from tests.mesh.state.bench import Disk, Peer, Table, pair, slot_of
+from tests.mesh.state.harness import Disk, Peer, Table, pair, slot_of
 
 # -- crashes ---------------------------------------------------------------------------------------------------------
 

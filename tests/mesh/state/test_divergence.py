@@ -28,7 +28,7 @@ from sim.scenarios.retired import TENDING, hear
 from sim.scenarios.rights import agree, invited
 from tests import inside
 from tests.crdt.forgeries import HISTORIES, ORDER_DEPENDENT, edit, purge, purge_of
-from tests.mesh.state.bench import Peer, Table
+from tests.mesh.state.harness import Peer, Table
 
 ROUND_S = 300.0
 ROUNDS_MAX = 20

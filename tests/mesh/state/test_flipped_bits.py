@@ -11,7 +11,7 @@ import pytest
 from gossamer import Node, NodeConfig, StateConfig, StorageFault
 from mesh.core.scrub import ScrubExtension
 from mesh.core.stopped_check import check_directory
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import COMPACTING, require_queries, sales_in, settled, some_sales
 
 CONFIG = NodeConfig(state=StateConfig(**COMPACTING), startup_peer_wait_s=0.01)

@@ -15,8 +15,8 @@ from mesh.transport.frame import GENESIS, SignedFrame, seal
 from mesh.transport.identity import ED25519, Identity
 from mesh.transport.mesh_keys import admission
 from tests import inside
-from tests.mesh.state.bench import MESH as BENCH_MESH
-from tests.mesh.state.bench import Peer, Table
+from tests.mesh.state.harness import MESH as BENCH_MESH
+from tests.mesh.state.harness import Peer, Table
 
 MESH = admission("m", secret=None, open=True)
 LIAR = Identity(b"l" * 32)

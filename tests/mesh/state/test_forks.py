@@ -14,7 +14,7 @@ from mesh.protocol.facts import (
     StateLost,
 )
 from mesh.transport.frame import GENESIS, parse
-from tests.mesh.state.bench import Peer, Table, forged, frames_of, pair, slot_of
+from tests.mesh.state.harness import Peer, Table, forged, frames_of, pair, slot_of
 
 
 def test_two_histories_are_proven_dropped_and_told_to_everyone() -> None:

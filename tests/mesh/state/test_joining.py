@@ -16,7 +16,7 @@ from mesh.state.replica.model.actions import RunOnThread
 from mesh.state.replica.model.state import Base
 from mesh.transport.base import SECOND
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, frames_of, pair
+from tests.mesh.state.harness import Peer, Table, frames_of, pair
 
 KEYS = 4000
 COMPACTING = NodeConfig(state=StateConfig(fold_frames=8, fold_bytes=2048, durable_every_s=0.2))

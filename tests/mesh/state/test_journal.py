@@ -17,7 +17,7 @@ from mesh.state.disk.journal import DEFERRED_BYTES_MAX, GIVE_WAY_NS_MAX, LONG_TU
 from mesh.state.disk.memory import MemoryStorage
 from mesh.transport.base import SECOND, KeyRange, Put, StorageFault
 from tests.fake_env import FakeEnv
-from tests.mesh.state.bench import Peer, pair, slot_of
+from tests.mesh.state.harness import Peer, pair, slot_of
 
 
 class Disk(MemoryStorage):

@@ -22,9 +22,9 @@ from sim.chaos import draws
 from sim.clients.workload import Workload
 from sim.scenarios import chaos
 from tests import inside
-from tests.mesh.cli.fake import eventually
-from tests.mesh.state.bench import Disk, Peer, Table
-from tests.mesh.state.test_pieces import PowerCut
+from tests.mesh.cli.fake_node import eventually
+from tests.mesh.state.harness import Disk, Peer, Table
+from tests.mesh.state.test_large_snapshots import PowerCut
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 

@@ -12,7 +12,7 @@ from gossamer import InvalidValue
 from gossamer.sim import World
 from mesh.transport.base import SECOND
 from tests import inside
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_sql import ENDLESS, lone_node
 from tests.mesh.test_client import connect
 from tests.mesh.test_client_sql import STOCK, follow

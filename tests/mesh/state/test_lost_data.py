@@ -16,7 +16,7 @@ from mesh.core.scrub import ScrubExtension
 from mesh.core.serving import Serving
 from mesh.protocol.facts import StateDamaged, StateIncomplete
 from mesh.state.base import records
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.state.test_flipped_bits import reported_by
 from tests.mesh.state.test_large_tables import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdt import Counter, Map
 from mesh.state.base import records
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, slot_of
+from tests.mesh.state.harness import Peer, Table, slot_of
 
 
 def test_two_nodes_write_in_one_object_of_a_list_and_keep_it() -> None:

@@ -11,7 +11,7 @@ from gossamer.crdt import Document
 from gossamer.sim import World
 from mesh.state.base import records
 from tests import inside
-from tests.mesh.state.bench import Peer, Table
+from tests.mesh.state.harness import Peer, Table
 
 COMPACTING = {"fold_frames": 8, "fold_bytes": 512, "durable_every_s": 0.5}
 WEIGHT_MAX = "crdt.engine.paging.TABLES_WEIGHT_MAX"

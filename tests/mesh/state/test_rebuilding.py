@@ -12,7 +12,7 @@ from mesh.base.errors import SpaceReadOnly, SpaceRestoring
 from mesh.protocol.facts import LogForked, StateLost
 from mesh.transport.frame import parse
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, forged, frames_of, own_log_seen, pair, slot_of
+from tests.mesh.state.harness import Peer, Table, forged, frames_of, own_log_seen, pair, slot_of
 from tests.mesh.state.test_waiting import run
 
 LARGE = {"join_inline_bytes": 0}  # whatever its size

@@ -5,7 +5,7 @@ import pytest
 from mesh.state.replica.logs import rejected_writes
 from mesh.transport.frame import parse
 from tests import inside
-from tests.mesh.state.bench import frames_of, pair, slot_of
+from tests.mesh.state.harness import frames_of, pair, slot_of
 
 
 @pytest.mark.parametrize("later_s", [0.0, 1.0], ids=["before its rejection is on disk", "after"])

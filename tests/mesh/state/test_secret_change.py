@@ -19,8 +19,8 @@ from mesh.transport import identity
 from mesh.transport.frame import NO_LONGER_KNOWN, is_signed_frame, parse, parse_stub, prefixed
 from mesh.transport.identity import Identity, Mesh
 from tests import inside
-from tests.mesh.state import bench
-from tests.mesh.state.bench import MESH, Disk, Peer, Table, forged, frames_of, slot_of
+from tests.mesh.state import harness
+from tests.mesh.state.harness import MESH, Disk, Peer, Table, forged, frames_of, slot_of
 
 SECOND = replace(MESH, id=b"the second id...")
 THIRD = replace(MESH, id=b"the third id....")
@@ -109,7 +109,7 @@ def test_data_of_a_release_that_went_on_under_a_new_secret_is_taken_in_whole(
     a = Peer(table, "a")
     frames_of(a, 2)
     with monkeypatch.context() as as_before:
-        as_before.setattr(bench, "belong", lambda *each: None)
+        as_before.setattr(harness, "belong", lambda *each: None)
         a = again(a, SECOND)
     a.space().counter("n").increment(10)
     table.env.run_for(0.1)

@@ -17,7 +17,7 @@ from mesh.transport.base import SECOND
 from mesh.transport.errors import PeerFault
 from mesh.transport.frame import parse, parse_stub
 from tests import inside
-from tests.mesh.state.bench import MESH, Peer, Table, pair, slot_of, write
+from tests.mesh.state.harness import MESH, Peer, Table, pair, slot_of, write
 
 # -- hostile snapshots -----------------------------------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ from mesh.state.disk.journal import DEFERRED_BYTES_MAX, Journal
 from mesh.transport.base import SECOND
 from mesh.transport.frame import GENESIS, parse
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, forged, frames_of, pair, sealed, slot_of
+from tests.mesh.state.harness import Peer, Table, forged, frames_of, pair, sealed, slot_of
 
 
 def test_what_one_writes_the_other_reads() -> None:

@@ -25,7 +25,7 @@ from gossamer import Closed, InvalidValue, Node, NodeConfig, StateConfig, Transa
 from gossamer.crdt import Counter
 from gossamer.sim import World
 from tests import inside
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import Sale, mirrored_tables, node_in, sales_in, settled, some_sales
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "

@@ -16,7 +16,7 @@ import pytest
 from crdt.tables.index import mirror_of
 from gossamer.crdt import Counter, Range
 from gossamer.sim import World, converged
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import CONFIG, node_in, state_of
 
 pytestmark = pytest.mark.usefixtures("small_blocks", "scanned_fields")

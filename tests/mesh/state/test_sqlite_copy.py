@@ -13,7 +13,7 @@ from gossamer import InvalidValue
 from mesh.state.disk import sqlite_copy
 from tests import inside
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import Sale, sales_in, some_sales
 from tests.mesh.state.test_sql import THING, Thing, lone_node
 

@@ -24,7 +24,7 @@ from mesh.transport.identity import Identity, NodeId, Origin
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
 from tests.inside import close_log, decisions_of
-from tests.mesh.state.bench import MESH
+from tests.mesh.state.harness import MESH
 
 
 def config(**state: Any) -> NodeConfig:

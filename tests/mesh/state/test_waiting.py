@@ -17,7 +17,7 @@ from mesh.state.replica.repair import forced_compaction
 from mesh.transport.frame import GENESIS, parse
 from mesh.transport.tasks import start_later
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, forged, frames_of, slot_of
+from tests.mesh.state.harness import Peer, Table, forged, frames_of, slot_of
 
 
 def run(table: Table, task: Coroutine[Any, Any, Any], within: float = 10.0) -> Any:

@@ -9,7 +9,7 @@ from gossamer.crdt import Document
 from mesh.protocol.facts import ClockAhead
 from mesh.transport.base import SECOND
 from tests import inside
-from tests.mesh.state.bench import Peer, Table
+from tests.mesh.state.harness import Peer, Table
 
 COMPACTING = {"fold_frames": 4, "fold_bytes": 512, "durable_every_s": 0.5, "absent_log_bytes_max": 1024}
 YEAR_NS = 365 * 86_400 * SECOND

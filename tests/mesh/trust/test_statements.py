@@ -16,7 +16,7 @@ from mesh.trust import statements as st
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.invite import Invite
 from mesh.trust.trust import USES_MAX, Trust
-from tests.box import QuickSuite
+from tests.core_node import QuickSuite
 from tests.fuzz.trust import ADMIN, HALL, INVITE, ISSUER, MEMBERS, SPARE
 
 ROOT = Path(__file__).parents[3]

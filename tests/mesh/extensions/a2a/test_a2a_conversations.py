@@ -20,7 +20,7 @@ from mesh import Agent, Call, Node
 from mesh.extensions.a2a import conversations
 from mesh.extensions.a2a.gateway import A2AGateway
 from mesh.extensions.http.callers import Caller
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a_requests import CURRENT, body, said
 from tests.mesh.extensions.gateway.agents import ANY
 

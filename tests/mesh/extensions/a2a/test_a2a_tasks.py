@@ -31,7 +31,7 @@ from mesh.extensions.a2a.task_view import CONTROL
 from mesh.extensions.a2a.tasks import Tasks
 from mesh.extensions.gateway.http.outbound import Outbound
 from mesh.extensions.http.callers import Caller
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import TOKEN, answers, message
 from tests.mesh.extensions.gateway.agents import two_nodes
 

@@ -30,7 +30,7 @@ from mesh.extensions.a2a.gateway import A2AGateway
 from mesh.extensions.gateway.backends.on_mesh import MeshBackend
 from mesh.extensions.gateway.http.server import address_of, listen, serving
 from mesh.extensions.http.callers import Caller
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import CARD, TOKEN
 from tests.mesh.extensions.gateway.agents import ANY, two_nodes
 

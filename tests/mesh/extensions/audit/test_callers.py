@@ -22,7 +22,7 @@ from mesh.extensions.observe.cli.page import WebOptions, open_page
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.statements import Grant, Revocation, Withdrawal, parse
 from tests.mesh.extensions.audit.test_rights import clerk, lock, stream
-from tests.mesh.extensions.observe.web.served import Served
+from tests.mesh.extensions.observe.web.page_nodes import Served
 
 TOKEN = "0123456789abcdef"
 BEARER = {"authorization": f"Bearer {TOKEN}"}

@@ -13,7 +13,7 @@ from gossamer import AuditConfig, ControlSocket, Node, NodeConfig, create_backup
 from mesh.control.connection import Client
 from mesh.control.errors import NoNode, Refused
 from mesh.extensions.audit.extension import AuditExtension
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.backup.test_files import node_in
 

@@ -17,7 +17,7 @@ from gossamer import Agent, BackupError, ControlSocket, Node, TaskContext
 from mesh.cli.input.key_files import write_key
 from mesh.extensions.backup.extension import BackupExtension
 from mesh.trust.admin_key import AdminKey
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.backup.test_files import contents, node_in
 

@@ -11,7 +11,7 @@ import pytest
 
 from gossamer import Agent, ArchiveConfig, BackupError, MemoryArchive, Node, NodeConfig, TaskContext, restore_backup
 from mesh.core.compaction import CompactionExtension
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.backup.test_private_data import Sites
 
 TEXT = "the-order-of-ann"

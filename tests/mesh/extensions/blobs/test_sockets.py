@@ -11,7 +11,7 @@ import pytest
 
 from mesh import Node
 from mesh.cli.__main__ import run
-from tests.mesh.cli.fake import served
+from tests.mesh.cli.fake_node import served
 
 
 def test_blobs_without_asyncio(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from mesh.extensions.gateway.backends.part_stream import UNREAD_MAX
 from mesh.extensions.gateway.backends.remote import Remote
 from mesh.extensions.gateway.backends.suite import *  # noqa: F403
 from mesh.extensions.gateway.backends.suite import talk
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes
 
 __all__ = ["talk"]

@@ -29,7 +29,7 @@ from mesh.extensions.gateway.http.outbound import Outbound
 from mesh.extensions.http.admission import Limits
 from mesh.extensions.http.callers import Caller
 from mesh.extensions.mcp.server import MCPGateway
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import message
 from tests.mesh.extensions.gateway.agents import ANY
 

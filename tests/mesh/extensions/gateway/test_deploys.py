@@ -17,7 +17,7 @@ from mesh.extensions.agents.records import Capability
 from mesh.extensions.gateway.base.mesh_access import offers_of
 from mesh.extensions.mcp.cli.node_access import ControlAccess
 from mesh.extensions.mcp.server import MCPGateway
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes
 
 

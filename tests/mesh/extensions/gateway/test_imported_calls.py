@@ -41,7 +41,7 @@ from mesh.extensions.mcp.content import check_result, from_content, output_schem
 from mesh.extensions.mcp.open_requests import OpenRequests
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import ANY
-from tests.mesh.extensions.gateway.outside import PROCESS, web_server
+from tests.mesh.extensions.gateway.external_servers import PROCESS, web_server
 from tests.mesh.extensions.gateway.test_imported_replies import (
     DONE,
     TEXT,

@@ -17,7 +17,7 @@ from mesh.extensions.a2a.backend import A2ABackend
 from mesh.extensions.a2a.gateway import A2AGateway
 from mesh.extensions.gateway.backends.base import Turn, parts_of
 from tests.mesh.extensions.gateway.agents import ANY
-from tests.mesh.extensions.gateway.outside import web_server
+from tests.mesh.extensions.gateway.external_servers import web_server
 from tests.mesh.extensions.gateway.test_imported_replies import Scripted, task
 
 

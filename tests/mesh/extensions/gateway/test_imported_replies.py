@@ -32,7 +32,7 @@ from mesh.extensions.mcp.replies import all_tools, reply_in
 from mesh.extensions.mcp.server import MCPGateway
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import ANY
-from tests.mesh.extensions.gateway.outside import HELLO
+from tests.mesh.extensions.gateway.external_servers import HELLO
 
 # -- A2A -------------------------------------------------------------------------------------------------------------
 

@@ -32,9 +32,9 @@ from mesh.extensions.gateway.backends.base import NoEndpoint
 from mesh.extensions.gateway.http.server import address_of, listen, serving
 from mesh.extensions.mcp.server import MCPGateway
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import ANY, two_nodes, worker
-from tests.mesh.extensions.gateway.outside import PROCESS, WebServer, web_server
+from tests.mesh.extensions.gateway.external_servers import PROCESS, WebServer, web_server
 
 COMMAND = [sys.executable, "-SIc", PROCESS]
 

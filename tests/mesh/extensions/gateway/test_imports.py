@@ -13,7 +13,7 @@ from mesh import HandlerFailed, Node, NodeId, ProvidersBusy
 from mesh.extensions.gateway.backends.base import NoEndpoint
 from mesh.extensions.http.callers import Caller
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes, worker
 
 TOKEN = "0123456789abcdef"

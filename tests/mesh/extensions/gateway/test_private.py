@@ -24,7 +24,7 @@ from mesh.extensions.a2a.task_origins import SPACE
 from mesh.extensions.gateway.base.mesh_access import NodeAccess
 from mesh.extensions.http.callers import Caller
 from mesh.trust.statements import Grant, Privacy, Withdrawal
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import answers, message
 from tests.mesh.extensions.audit.test_callers import BEARER, TOKEN, Hall
 

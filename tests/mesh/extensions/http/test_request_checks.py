@@ -13,7 +13,7 @@ from mesh.extensions.http.admission import Admission, Limits
 from mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens
 from mesh.extensions.http.request_checks import CALLER, RequestChecks
 from mesh.extensions.http.token_file import name_of
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 
 TOKEN = "0123456789abcdef"
 HOST = {"host": "127.0.0.1:8080"}

@@ -22,7 +22,7 @@ from mesh.extensions.mcp import sessions
 from mesh.extensions.mcp.server import MCPGateway
 from mesh.extensions.mcp.tool_access import NodeToolAccess
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes
 from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, shop
 

@@ -30,7 +30,7 @@ from mesh.extensions.http.callers import Caller
 from mesh.extensions.mcp.content import from_result, to_result
 from mesh.extensions.mcp.names import Target, ToolNames
 from mesh.extensions.mcp.server import MCPGateway
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes, worker
 
 TOKEN = "0123456789abcdef"

@@ -29,7 +29,7 @@ from mesh.extensions.mcp.forms import form_for
 from mesh.extensions.mcp.server import MCPGateway
 from mesh.extensions.mcp.task_tools import ROUNDS_MAX
 from mesh.extensions.tasks.journal.values import answer_schema, check_answer
-from tests.mesh.cli.fake import eventually
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import ANY, two_nodes
 from tests.test_docs import environment
 

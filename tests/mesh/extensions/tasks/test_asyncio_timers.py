@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, Node, TaskContext, TaskFailed
 from sim import World
-from tests.mesh.extensions.tasks.test_same_path import OneNode, work
+from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode, work
 
 CALLS = {
     "step": lambda ctx, name, seconds: ctx.step(name, work, None, seconds),

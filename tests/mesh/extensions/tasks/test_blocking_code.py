@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from gossamer import Agent, Node, TaskContext, TaskFailed, TookTooLong
 from sim import World
 from tests.mesh.extensions.tasks.support import SECRET, result_of, start, submit
-from tests.mesh.extensions.tasks.test_same_path import OneNode
+from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 
 
 def blocking_order(world: World, kind: str, seconds: float, count: int = 3, in_branch: bool = False):

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from gossamer import Agent, Node, TaskContext, TaskFailed
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import SECRET, start, submit
-from tests.mesh.extensions.tasks.test_same_path import work
+from tests.mesh.extensions.tasks.test_deterministic_replay import work
 
 
 class Bookings:

@@ -20,7 +20,7 @@ from mesh import TaskContext, UnfitValue
 from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 from mesh.extensions.tasks.journal import values
 from sim import World
-from tests.mesh.extensions.tasks.test_same_path import OneNode
+from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 
 numbers = count(1)
 

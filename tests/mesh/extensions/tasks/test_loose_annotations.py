@@ -16,8 +16,8 @@ from gossamer.sim import World
 from mesh.extensions.tasks.api import handle
 from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.journal import entries, values
+from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 from tests.mesh.extensions.tasks.test_faithful_values import Cat, Cents, Dog, Excluded, Keys, Order
-from tests.mesh.extensions.tasks.test_same_path import OneNode
 
 
 @dataclass

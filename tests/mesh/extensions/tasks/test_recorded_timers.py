@@ -16,7 +16,7 @@ from gossamer import Agent, Node, TaskContext
 from mesh.extensions.tasks.execution.pace import Pace
 from sim import World
 from tests.mesh.extensions.tasks.test_asyncio_timers import is_in_time, nested
-from tests.mesh.extensions.tasks.test_same_path import OneNode, work
+from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode, work
 
 HOWS = ["wait,", "wait, cancel", "wait_for", "shield", "as_completed"]
 

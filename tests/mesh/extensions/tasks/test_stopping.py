@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from gossamer import TaskContext
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.test_clean_up import Bookings
-from tests.mesh.extensions.tasks.test_same_path import work
+from tests.mesh.extensions.tasks.test_deterministic_replay import work
 
 
 @settings(max_examples=3, deadline=None)

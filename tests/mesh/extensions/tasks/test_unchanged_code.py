@@ -16,7 +16,7 @@ from mesh.extensions.agents.fingerprints import code_fingerprint
 from mesh.extensions.tasks.cli.task_check import check_task
 from mesh.extensions.tasks.journal.call_records import CallRecords
 from tests.mesh.extensions.tasks.test_checked_replay import Shop
-from tests.mesh.extensions.tasks.test_same_path import OneNode, work
+from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode, work
 
 
 @pytest.fixture

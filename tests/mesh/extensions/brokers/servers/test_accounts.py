@@ -16,7 +16,7 @@ from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.brokers.servers.support import CLIENTS, Place, kinds, open_place, take, until
 from tests.services import Kafka, RabbitMQ, Redis
 
-FRAGILE = str(Path(__file__).with_name("fragile.py"))
+FRAGILE = str(Path(__file__).with_name("crashing_agent.py"))
 SECRET = "the secret of these tests"
 every = kinds("redis", "rabbitmq", "kafka")
 

@@ -6,7 +6,7 @@ import pytest
 
 from sim import World
 from sim.node import SimNode
-from tests.mesh.extensions.observe.metrics.kitchen import kitchen
+from tests.mesh.extensions.observe.metrics.sample_agent import kitchen
 
 
 @pytest.fixture

@@ -183,7 +183,7 @@ def test_prometheus_draws_the_dashboard_and_alerts_for_a_killed_node_only(tmp_pa
     with Nodes(tmp_path) as nodes:
 
         def start(name: str, web: str = "127.0.0.1:0") -> subprocess.Popen[str]:
-            return nodes.start(name, "--web", web, program=str(HERE / "kitchen.py"))
+            return nodes.start(name, "--web", web, program=str(HERE / "sample_agent.py"))
 
         _, stopped, killed = map(start, ("ann", "ben", "cal"))
         nodes.wait_for_all()

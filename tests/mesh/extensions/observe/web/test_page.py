@@ -21,7 +21,7 @@ from mesh.extensions.observe.cli.page import WebOptions, open_page
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab, attached, chromium
-from tests.mesh.extensions.observe.web.served import served
+from tests.mesh.extensions.observe.web.page_nodes import served
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="needs Chromium: apt-get install chromium")]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.mesh.extensions.gateway.certificates import Authority
-from tests.mesh.extensions.observe.web.served import served
+from tests.mesh.extensions.observe.web.page_nodes import served
 
 MANUAL = Path(__file__).parents[5] / "docs/operations/live-page.md"
 NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")

@@ -26,7 +26,7 @@ from mesh.extensions.observe.web.own_node import OwnNode
 from mesh.extensions.observe.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.certificates import Authority
-from tests.mesh.extensions.observe.web.served import served
+from tests.mesh.extensions.observe.web.page_nodes import served
 
 TOKEN = "0123456789abcdef"
 

@@ -18,7 +18,7 @@ from mesh.trust.statements import Grant, Privacy
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.extensions.audit.test_callers import BEARER, TOKEN, Hall
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab
-from tests.mesh.extensions.observe.web.served import Served, served
+from tests.mesh.extensions.observe.web.page_nodes import Served, served
 from tests.mesh.extensions.observe.web.test_page import LARGE, devtools, marked, tab  # noqa: F401 - fixtures
 
 

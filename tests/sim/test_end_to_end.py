@@ -84,7 +84,7 @@ def test_real_signatures_tell_the_same_story() -> None:
 
 @pytest.mark.slow
 def test_one_seed_is_one_trace_in_unlike_processes() -> None:
-    program = "from tests.sim.test_story import story; print(story(7)[0])"
+    program = "from tests.sim.test_end_to_end import story; print(story(7)[0])"
     interpreters = [sys.executable, *os.environ.get("GOSSAMER_PYTHONS", "").split()]
     hashes = {
         subprocess.run(

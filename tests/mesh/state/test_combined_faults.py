@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from mesh.base.errors import SpaceReadOnly
 from mesh.protocol.facts import LogForked
 from tests import inside
-from tests.mesh.state.bench import Disk, Peer, Table
+from tests.mesh.state.harness import Disk, Peer, Table
 
 ACTS = st.sampled_from(["write", "write", "wait", "crash", "fill", "clear", "cut", "heal", "backup", "restore"])
 STORM = st.lists(st.tuples(ACTS, st.integers(0, 2), st.integers(1, 12)), max_size=30)

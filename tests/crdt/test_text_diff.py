@@ -7,8 +7,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from crdt.sequence.difference import difference
-from tests.crdt.company import apart, meet
-from tests.crdt.steps import lines_run
+from tests.crdt.line_counts import lines_run
+from tests.crdt.replicas import apart, meet
 
 some = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 

@@ -17,7 +17,7 @@ from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import Base
 from mesh.state.replica.model.stored_blocks import StoredBlocks
 from mesh.transport.base import StorageFault
-from tests.mesh.state.bench import Peer, Table
+from tests.mesh.state.harness import Peer, Table
 
 KIB = 1 << 10
 

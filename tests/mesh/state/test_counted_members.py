@@ -11,7 +11,7 @@ from mesh.base.errors import NotConfirmed
 from mesh.state.base import records
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
-from tests.mesh.state.bench import Disk, Peer, Table
+from tests.mesh.state.harness import Disk, Peer, Table
 from tests.mesh.state.test_waiting import run
 
 LEASE_S = 1000.0

@@ -19,7 +19,7 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.system_env import SystemEnv
 from tests import inside
-from tests.lan.hostile.stranger import knock
+from tests.lan.hostile.outsider import knock
 from tests.lan.lan import Host, bound
 
 _seeds = itertools.count(1)

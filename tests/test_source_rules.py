@@ -1,4 +1,4 @@
-"""The rules of the house, proven on the source text: who imports whom, what a core may touch, and
+"""The rules of the code base, checked on the source text: who imports whom, what a core may touch, and
 that the world is entered through one door."""
 
 from __future__ import annotations
@@ -329,18 +329,18 @@ def test_the_world_is_entered_through_env_only() -> None:
 
 
 @pytest.mark.parametrize(
-    "sin",
+    "violation",
     [
         "import time", "from time import monotonic", "def f():\n    import secrets", "import os\nos.urandom(4)",
         "from os import urandom", "import datetime as d\nd.datetime.now()", "import random\nrandom.random()",
         "loop.run_in_executor(None, f)", "from concurrent.futures import ThreadPoolExecutor", "import threading as t",
     ],
 )  # fmt: skip
-def test_the_house_sees_a_sin(sin: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_planted_violation_is_found(violation: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The check itself is checked: each way past the door is found, wherever it hides."""
-    monkeypatch.setattr("tests.test_house.ROOT", tmp_path)
+    monkeypatch.setattr("tests.test_source_rules.ROOT", tmp_path)
     path = tmp_path / "sinner.py"
-    path.write_text(sin)
+    path.write_text(violation)
     assert list(enters_the_world(path))
 
 

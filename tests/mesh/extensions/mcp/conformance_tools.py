@@ -1,6 +1,6 @@
 """The tools that the MCP conformance suite calls, behind a gateway. The suite needs Node 22.
 
-    python -m tests.mesh.extensions.mcp.mcp_kit 9998
+    python -m tests.mesh.extensions.mcp.conformance_tools 9998
     npx @modelcontextprotocol/conformance@0.1.16 server --url http://127.0.0.1:9998/mcp --suite all
 
 Tools for logging, sampling and forms with titled choices are left out, since the gateway offers none of them.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from mesh.transport.base import Conduit
 from mesh.transport.system_env import SystemEnv
-from tests.lan.hostile.stranger import conduit_to, host_and_port
+from tests.lan.hostile.outsider import conduit_to, host_and_port
 
 
 class Tap:

@@ -40,7 +40,7 @@ from mesh.protocol.record import decode as decode_record
 from mesh.protocol.stack import StackConfig
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import Identity, NodeId
-from tests.box import Box, End, QuickSuite
+from tests.core_node import Box, End, QuickSuite
 
 
 class Wire:

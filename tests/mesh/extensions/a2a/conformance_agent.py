@@ -1,7 +1,7 @@
 """The agent that the A2A conformance kit tests, behind two gateways that are taken in turns for each request.
 
     git clone --branch 1.0-dev https://github.com/a2aproject/a2a-tck && cd a2a-tck
-    python -m tests.mesh.extensions.a2a.kit 9999            # in this checkout; then in the kit's
+    python -m tests.mesh.extensions.a2a.conformance_agent 9999            # in this checkout; then in the kit's
     python run_tck.py --sut-host http://127.0.0.1:9999
 
 The kit says with the prefix of a message's id what the agent has to do. docs/reference/gateways.md has the result, and

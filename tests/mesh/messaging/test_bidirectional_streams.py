@@ -18,7 +18,7 @@ from sim.world import World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_direct import Order, rest
-from tests.mesh.messaging.test_ways import Lossy
+from tests.mesh.messaging.test_route_choice import Lossy
 
 
 class Maker:

@@ -24,7 +24,7 @@ from mesh.transport.base import KeyRange, Put
 from mesh.transport.identity import SIGNATURE_BYTES, Identity
 from tests import inside
 from tests.fake_env import FakeEnv
-from tests.mesh.state.bench import MESH, Disk, Peer, Table
+from tests.mesh.state.harness import MESH, Disk, Peer, Table
 
 COMPACTING = {"seal_items": 4, "fold_frames": 8, "fold_bytes": 1000}
 

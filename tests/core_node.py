@@ -1,4 +1,4 @@
-"""One node of cores: a stack, its timers, its links and its logs. The world it lives in is ``tests/pair.py``."""
+"""One node of cores: a stack, its timers, its links and its logs. Its network is ``tests/core_network.py``."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 if TYPE_CHECKING:
-    from tests.pair import Wire
+    from tests.core_network import Wire
 
 MESH = Mesh("pair", b"pair-tag", b"pair-mesh-id-16b", None)
 DIAL_TIMEOUT_NS = 1 * SECOND

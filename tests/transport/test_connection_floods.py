@@ -8,7 +8,7 @@ from mesh.transport.identity import Identity
 from mesh.transport.memory import MemoryTransport
 from mesh.transport.mesh_keys import admission
 from tests import inside
-from tests.transport.town import Net, Node
+from tests.transport.memory_network import Net, Node
 
 
 def test_a_stranger_with_many_names_is_a_few_lines() -> None:

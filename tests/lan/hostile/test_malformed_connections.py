@@ -10,8 +10,8 @@ import struct
 import pytest
 
 from mesh.transport.system_env import SystemEnv
-from tests.lan.hostile.liar import Liar
-from tests.lan.hostile.stranger import BOMBS, UPGRADE, Raw, Stranger, secret_mesh, websocket_frame
+from tests.lan.hostile.byzantine_member import Liar
+from tests.lan.hostile.outsider import BOMBS, UPGRADE, Raw, Stranger, secret_mesh, websocket_frame
 from tests.lan.hostile.victim import unmoved
 from tests.lan.lan import SECRET, Loopback, bound
 

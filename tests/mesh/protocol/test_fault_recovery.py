@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh.protocol.facts import LinkLost, MemberDown, PartitionHealed, PartitionSuspected
-from tests.pair import Wire
+from tests.core_network import Wire
 
 FIVE = "abcde"
 

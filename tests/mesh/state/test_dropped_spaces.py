@@ -13,7 +13,7 @@ from mesh.protocol.generations import Generations, read_stream
 from mesh.state.base import records
 from mesh.transport.base import StorageFault
 from tests import inside
-from tests.mesh.state.bench import Peer, pair
+from tests.mesh.state.harness import Peer, pair
 from tests.mesh.state.test_waiting import run
 
 TABLES = (records.OWN, records.FRAMES, records.BASE, records.FORKS, records.APART, records.LOST)

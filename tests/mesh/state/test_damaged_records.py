@@ -22,7 +22,7 @@ from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.base import StorageFault
 from mesh.transport.frame import parse
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, forged, frames_of, pair, sealed, slot_of
+from tests.mesh.state.harness import Peer, Table, forged, frames_of, pair, sealed, slot_of
 
 
 def test_a_damaged_record_is_never_served_and_comes_back_from_a_peer() -> None:

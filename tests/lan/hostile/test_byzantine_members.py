@@ -15,8 +15,8 @@ from mesh.transport.base import FRAME_BYTES_MAX, Lane
 from mesh.transport.frame import parse
 from mesh.transport.identity import Identity, NodeId
 from mesh.transport.system_env import SystemEnv
-from tests.lan.hostile.liar import Liar, vector_of
-from tests.lan.hostile.stranger import BOMBS, secret_mesh
+from tests.lan.hostile.byzantine_member import Liar, vector_of
+from tests.lan.hostile.outsider import BOMBS, secret_mesh
 from tests.lan.hostile.victim import unmoved
 from tests.lan.lan import SECRET, Loopback, eventually
 
