@@ -7,6 +7,8 @@ from collections.abc import AsyncGenerator
 from dataclasses import replace
 from typing import Any
 
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.agents.waiting import CURRENT_TRY
 from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
 from mesh.extensions.gateway.backends.part_stream import PartStream
 from mesh.extensions.gateway.base.values import NoParameter
@@ -14,6 +16,12 @@ from mesh.messaging.content.part import Part
 from mesh.transport.tasks import cancel_and_wait
 
 INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})
+QUESTION_IN_TASK = (
+    "a step has got a question, which `node.remote` remembers only in memory. If the task is replayed, an "
+    "answer from a later step starts a new request. Answer in this step, or start the other task with `ctx.submit`"
+)
+
+log = escaping_logger("gossamer.gateway")
 
 
 class Remote:
@@ -77,12 +85,15 @@ class Remote:
             try:
                 if self._connection is None:
                     self._connection = await self._backend.connect(self.name)
-                return await self._send_with_queued(turn)
+                reply = await self._send_with_queued(turn)
             except asyncio.CancelledError:
                 await self.handle_interrupt()
                 raise
             except Exception as failed:  # noqa: BLE001 - whatever a protocol raises has one shape here
                 return _reply_for(failed)
+        if reply.asks and CURRENT_TRY.get() is not None:
+            log.warning(QUESTION_IN_TASK)
+        return reply
 
     async def _send_with_queued(self, turn: Turn) -> Reply:
         queued = self._pending

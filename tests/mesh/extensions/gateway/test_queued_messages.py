@@ -228,3 +228,21 @@ async def test_a_part_from_another_stream_withdraws_nothing() -> None:
     async with talking(agent, "mesh") as (remote, _, _):
         *parts, _ = [item async for item in remote.reply_stream("begin")]
     assert [part.metadata for part in parts] == [{}, {"voided": "its own"}]
+
+
+async def test_only_a_question_in_a_step_warns_that_a_replay_forgets_it(caplog) -> None:
+    agent = Agent("relay")
+
+    @agent.task("relay")
+    async def relay(ctx: TaskContext) -> bool:
+        async def begin() -> bool:
+            return (await agent.node.remote("desk").reply("begin")).asks
+
+        return await ctx.step("begin", begin)
+
+    async with talking(interviewer([bool]), "mesh") as (remote, _, far):
+        assert (await remote.reply("begin")).asks
+        assert "ctx.submit" not in caplog.text
+        far.add(agent)
+        assert await (await far.submit("relay"))
+        assert "ctx.submit" in caplog.text
