@@ -5,10 +5,14 @@ It drafts a report, asks its user, and publishes it. docs/guides/many-users.md h
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
+from typing import TypeVar
 
 from gossamer import Agent, Fatal, NodeId, Quota, QuotaExceeded, RetryAfter, TaskContext
+
+T = TypeVar("T")
 
 TTL_S = 10  # the units that a crashed worker was using return after this time
 RETIRE_S = 30  # and its idle units after this time, unless it restarts
@@ -22,8 +26,20 @@ async def write(ctx: TaskContext, topic: str, pages: int) -> str:
     """Stands in for the costly work, such as calls of a language model."""
     for page in range(pages):
         ctx.progress(page / pages, f"writing page {page + 1} on {accounts.node.name}")
-        await asyncio.sleep(1)
+        await in_thread(lambda: time.sleep(1))
     return f"All about {topic}"
+
+
+async def in_thread(call: Callable[[], T]) -> T:
+    """Make a blocking call. A cancel cannot stop its thread, so this waits for it, and the quota stays in use."""
+    job = asyncio.create_task(asyncio.to_thread(call))
+    try:
+        return await asyncio.shield(job)
+    except asyncio.CancelledError:
+        while not job.done():
+            with suppress(asyncio.CancelledError):  # it is repeated after the task's grace period
+                await asyncio.wait([job])
+        raise
 
 
 def offline(workers: Iterable[NodeId]) -> list[NodeId]:

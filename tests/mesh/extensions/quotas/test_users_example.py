@@ -1,6 +1,7 @@
 """The quota of ``examples/users`` under faults, as the model that writes the drafts sees it."""
 
 import asyncio
+import time
 from dataclasses import dataclass
 from random import Random
 
@@ -124,6 +125,20 @@ def test_the_quota_holds_and_returns(seed, monkeypatch):
         assert {user: peak(model.drafts, user) for user in LIMITS} == LIMITS
 
 
+def one_user(world):
+    """Start the service with a quota of one draft. Returns the function that submits a report."""
+    (host,) = world.spawn(1)
+    host.node.add(worker.accounts)
+    world.run_for(3)
+    world.run(host.node.call("add-user", {"name": "ada", "drafts": 1}, agent="accounts"))
+    world.run_for(1)
+
+    def submit(topic, pages=1):
+        return world.run(host.node.submit("report", {"topic": topic, "pages": pages}, namespace="ada"))
+
+    return submit
+
+
 def test_a_draft_that_is_retried_waits_for_newer_work_and_hides_its_error(monkeypatch):
     tries = []
 
@@ -136,15 +151,7 @@ def test_a_draft_that_is_retried_waits_for_newer_work_and_hides_its_error(monkey
 
     monkeypatch.setattr(worker, "write", write)
     with World(seed=1) as world:
-        (host,) = world.spawn(1)
-        host.node.add(worker.accounts)
-        world.run_for(3)
-        world.run(host.node.call("add-user", {"name": "ada", "drafts": 1}, agent="accounts"))
-        world.run_for(1)
-
-        def submit(topic, pages=1):
-            return world.run(host.node.submit("report", {"topic": topic, "pages": pages}, namespace="ada"))
-
+        submit = one_user(world)
         first = submit("first")
         world.run_until(lambda: tries, within=5)
         world.run_for(0.05)
@@ -152,3 +159,20 @@ def test_a_draft_that_is_retried_waits_for_newer_work_and_hides_its_error(monkey
         assert world.run(approve(first), within=300) == "published"
         assert tries == ["first", "second", "first"]
         assert world.run(approve(submit("broken")), within=300) == "RuntimeError: the draft has failed; try later"
+
+
+def test_a_cancelled_draft_keeps_its_unit_while_its_thread_runs(monkeypatch):
+    async def write(ctx, topic, pages):
+        await worker.in_thread(lambda: time.sleep(pages))
+        return topic
+
+    monkeypatch.setattr(worker, "write", write)
+    with World(seed=1) as world:
+        submit = one_user(world)
+        first = submit("first", pages=100)
+        world.run_for(1)
+        world.run(first.cancel())
+        for _ in range(3):
+            assert "your quota of drafts" in world.run(approve(submit("second")))
+            world.run_for(40)
+        assert world.run(approve(submit("third"))) == "published"
