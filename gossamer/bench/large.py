@@ -126,7 +126,7 @@ async def read_again(data: str) -> Phase:
         began = time.perf_counter()
         async with Steps() as steps, watched(second.space("main")):
             replica.perform(rebuild(replica.state))
-            while replica.state.is_stale:  # noqa: ASYNC110 - no event reports it
+            while replica.state.rebuild.is_stale:  # noqa: ASYNC110 - no event reports it
                 await asyncio.sleep(0.005)
             took = time.perf_counter() - began
             await asyncio.sleep(3.0)  # freeing the old document counts too

@@ -148,7 +148,7 @@ class Damage:
             state = replica.state
             is_salvaging = not state.base.is_free and state.base.blocks.has_damage(state.base.blocks.maps)
             is_forced = state.compaction.is_forced
-            if state.is_stale or is_salvaging or is_forced or state.incoming.sender is not None:
+            if state.rebuild.is_stale or is_salvaging or is_forced or state.incoming.sender is not None:
                 return True
         return False
 

@@ -83,7 +83,9 @@ class Writers:
 
     def _close_logs(self, replica: Replica) -> None:
         state = replica.state
-        if replica.writer.open_transaction is not None or state.is_stale or not self._writes(state.node, replica):
+        if replica.writer.open_transaction is not None or state.rebuild.is_stale:
+            return
+        if not self._writes(state.node, replica):
             return
         logs = [log for origin, log in replica.logs.items() if origin.node in self._left and log.head.seq]
         with replica.writer.resumed():

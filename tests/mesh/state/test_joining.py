@@ -54,8 +54,8 @@ def test_a_large_space_is_read_joined_and_read_again_away_from_the_loop(tmp_path
             assert len(one.space("large").value) == KEYS
             replica = inside.replicas(inside.spaces(one))["large"]
             replica.perform(rebuild(replica.state))
-            assert replica.state.is_stale
-            await until(lambda: not replica.state.is_stale)
+            assert replica.state.rebuild.is_stale
+            await until(lambda: not replica.state.rebuild.is_stale)
             assert len(one.space("large").value) == KEYS
             async with Node("two", discovery=False, bootstrap=one.addresses) as two:
                 space = two.space("large")

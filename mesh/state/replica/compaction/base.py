@@ -111,7 +111,7 @@ def store_salvaged(state: SpaceState) -> Actions:
     If that fails, the next peer that asks for such a block starts another repair.
     """
     blocks = state.base.blocks
-    while blocks.has_damage(blocks.maps) and (state.is_stale or not state.may_replace_base):
+    while blocks.has_damage(blocks.maps) and (state.rebuild.is_stale or not state.may_replace_base):
         yield Pause(AGAIN_NS)
     if not blocks.has_damage(blocks.maps):
         return
@@ -142,7 +142,7 @@ def repair(state: SpaceState) -> Actions:
     """Rebuild the document without a damaged block, which also replaces the base."""
     yield TransactionEnd("repair")
     blocks = state.base.blocks
-    if not state.is_stale and (blocks.has_damage(blocks.maps) or blocks.has_damage(maps_in(state.doc))):
+    if not state.rebuild.is_stale and (blocks.has_damage(blocks.maps) or blocks.has_damage(maps_in(state.doc))):
         yield Rebuild(is_forced=True)
 
 

@@ -39,7 +39,9 @@ def take(state: SpaceState, *, with_unpaged: bool = False) -> Deciding[PendingCo
 def take_sealed(state: SpaceState, *, with_unpaged: bool = False) -> PendingCompaction | None:
     """Like ``take``, for a document that has no unsigned writes."""
     heads = {log.actor: log.head.seq for log in state.logs.values() if log.head.seq}
-    if state.is_stale or state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **heads}:
+    if state.rebuild.is_stale or state.doc.is_in_transaction:
+        return None
+    if dict(state.doc.clock.items()) != {**state.pruned, **heads}:
         return None
     stubs = last_stubs(state)
     if stubs is None:

@@ -153,7 +153,9 @@ def compact_checkpoint(state: SpaceState, pending: PendingCompaction) -> Actions
             return
         yield TransactionEnd("compaction")
         # While the thread worked, the document may have been replaced, or a log truncated.
-        is_current = state.compaction.checkpoint is pending and not state.is_stale and not state.base.is_outdated
+        is_current = (
+            state.compaction.checkpoint is pending and not state.rebuild.is_stale and not state.base.is_outdated
+        )
         state.compaction.checkpoint = None
         if not (is_current and new.snapshot.clock == pending.cut.clock and _is_history(state, new.snapshot)):
             state.compaction.shrunk_at = 0  # a full volume needs another attempt, even if no further write arrives

@@ -33,7 +33,7 @@ def is_due(state: SpaceState) -> bool:
     """Whether the base has blocks of format 5, and a step can begin."""
     if not state.base.blocks.bytes_by_format()[5]:
         return False
-    return state.may_replace_base and not state.is_stale and state.incoming.sender is None
+    return state.may_replace_base and not state.rebuild.is_stale and state.incoming.sender is None
 
 
 def step(state: SpaceState) -> Deciding[bool]:
@@ -48,7 +48,7 @@ def step(state: SpaceState) -> Deciding[bool]:
             return False
         yield TransactionEnd("migration")
         # On a volume that has filled meanwhile, the commit would wait for free space, and delay those of the program.
-        if state.is_stale or state.base.is_outdated or new.needs_free_space:
+        if state.rebuild.is_stale or state.base.is_outdated or new.needs_free_space:
             yield from base.drop(state, new)
             return False
         conversion.switch(state.doc, replacements)

@@ -63,14 +63,14 @@ class LiveClock(NamedTuple):
 def join(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
     """Join a verified snapshot from ``peer``. If the disk cannot be read it is dropped, and fetched again later."""
     yield TransactionEnd(("snapshot", peer))
-    if state.incoming.sender is not None or state.is_stale:
+    if state.incoming.sender is not None or state.rebuild.is_stale:
         state.incoming.waiting = snapshot, peer
         return
     try:
         grown = yield from _find_grown(state, snapshot, peer)
         if grown is None:
             return
-        if state.is_stale:  # the snapshot has caused own writes to be withdrawn
+        if state.rebuild.is_stale:  # the snapshot has caused own writes to be withdrawn
             state.incoming.waiting = snapshot, peer
         elif _is_large(state, snapshot):
             yield from _join_large(state, snapshot, peer)
@@ -152,7 +152,7 @@ def _advance_logs(state: SpaceState, grown: Grown, peer: NodeId, events: list[Ev
     for log, head in heads.items():
         log.head = head
         log.unsaved.clear()
-        state.seqs[log.actor] = max(head.seq, state.seqs.get(log.actor, 0))
+        state.on_joined(log.actor, head.seq)
         state.early.drop(log.slot.origin, up_to=head.seq)
         if log.fork and head.seq >= log.fork:
             # All members had agreed on what the peer has compacted, so that part stays.
@@ -160,7 +160,7 @@ def _advance_logs(state: SpaceState, grown: Grown, peer: NodeId, events: list[Ev
             state.forks.starts[log.actor] = log.fork
     yield Start(_save(heads, rebase))
     for actor, end in state.pruned.items():
-        state.seqs[actor] = max(end, state.seqs.get(actor, 0))
+        state.on_joined(actor, end)
     for log, head in heads.items():
         yield Feed(Held(log.slot, 0, head, peer, 0))
         yield from forks.on_grown(state, log)

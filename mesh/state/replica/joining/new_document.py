@@ -50,7 +50,7 @@ class NewDocument:
     def __init__(self, state: SpaceState) -> None:
         self._state = state
         self.forks = dict(state.dropped)
-        self._rebuilds = state.rebuilds
+        self._rebuilds = state.rebuild.requests
         self._unsaved = state.base.unsaved
         self._has_floors = state.has_floors
         self._logs = [(log.slot, log.saved.seq, tuple(log.unsaved.values())) for log in state.logs.values()]
@@ -97,7 +97,7 @@ class NewDocument:
     def is_outdated(self) -> bool:
         """Whether the base was replaced, or a log has forked or was truncated, since this was created."""
         state = self._state
-        return state.base.is_outdated or self._rebuilds != state.rebuilds or self.forks != state.dropped
+        return state.base.is_outdated or self._rebuilds != state.rebuild.requests or self.forks != state.dropped
 
     @property
     def tips(self) -> dict[Origin, SignedFrame]:
@@ -144,7 +144,7 @@ def replace(state: SpaceState, replay: Replay) -> Document:
     doc.pager.cache = state.host.cache
     doc.stale.follow(old.stale, doc, old)
     state.compaction.checkpoint = None
-    state.seqs = replay.seqs
+    state.on_replayed(replay.seqs)
     if doc.actor != state.own.actor:
         doc.renew(state.own.actor)  # this node began a new log while the document was built
     return old

@@ -9,6 +9,7 @@ They are refused if an own log was truncated, because they would depend on opera
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from mesh.base.errors import SpaceReadOnly, SpaceRestoring
@@ -38,6 +39,7 @@ from mesh.state.replica.model.state import SpaceState
 from mesh.state.replica.model.stored_blocks import BlockDamaged
 from mesh.state.replica.repair import salvage
 from mesh.transport.base import SECOND, StorageFault
+from mesh.transport.identity import Origin
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction or a join is running
 
@@ -48,33 +50,31 @@ def follow(state: SpaceState, *, is_forced: bool = False) -> Actions:
     yield Seal()
     clock = state.doc.clock
     ahead = {origin: log.head for origin, log in state.logs.items() if clock.get(log.actor, 0) > log.head.seq}
-    is_new = ahead != state.ahead or (state.doc.actor != state.own.actor and not state.is_stale)
-    state.ahead = ahead
+    is_new = ahead != state.rebuild.ahead or (state.doc.actor != state.own.actor and not state.rebuild.is_stale)
     if is_new or is_forced:
-        yield from rebuild(state)
+        yield from rebuild(state, ahead)
     else:
         yield from rebuild_if_stale(state)
 
 
-def rebuild(state: SpaceState) -> Actions:
-    """Mark the document as stale, and rebuild it. While the disk cannot be read it stays unchanged and read-only."""
-    for origin in state.ahead:
-        log = state.log(origin)
-        state.seqs[log.actor] = log.head.seq
-    state.is_stale = True
-    state.rebuilds += 1
-    if state.is_large and any(origin.node == state.node for origin in state.ahead):
+def rebuild(state: SpaceState, ahead: Mapping[Origin, Head] | None = None) -> Actions:
+    """Mark the document as stale, and rebuild it. While the disk cannot be read it stays unchanged and read-only.
+
+    ``ahead`` has the heads of the truncated logs, which are by default those that are known already.
+    """
+    state.request_rebuild(state.rebuild.ahead if ahead is None else ahead)
+    if state.is_large and any(origin.node == state.node for origin in state.rebuild.ahead):
         state.fault = state.fault or SpaceRestoring(state.title)
     yield from rebuild_if_stale(state)
 
 
 def rebuild_if_stale(state: SpaceState) -> Actions:
     """Rebuild a stale document, unless a rebuild is running."""
-    if state.is_rebuilding or not state.is_stale:
+    if not state.rebuild.is_due:
         return
     try:
         new = yield from _make(state)
-        waited = state.ahead
+        waited = state.rebuild.ahead
         yield from _place(state, new)
         yield Retry(waited)
     except StorageFault as fault:  # the next local write tries again
@@ -89,7 +89,7 @@ def _make(state: SpaceState) -> Deciding[NewDocument]:
         new = NewDocument(state)
         new.read(state.disk)
         return new
-    state.is_rebuilding = True
+    state.rebuild.begin_run()
     try:
         while True:
             while state.base.is_held:
@@ -104,7 +104,7 @@ def _make(state: SpaceState) -> Deciding[NewDocument]:
             if is_whole:
                 return new
     finally:
-        state.is_rebuilding = False
+        state.rebuild.end_run()
         state.base.is_held = False
 
 
@@ -127,8 +127,7 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
         yield Feed(Held(log.slot, 0, log.head, None, 0))
     for origin, tip in tips.items():  # a forced compaction needs the stub if that record is damaged
         state.log(origin).tip = tip.stub()
-    state.is_stale = False
-    state.ahead = {}
+    state.rebuild.complete()
     yield Start(notify_watches(state, replace(state, replay)))
     if state.host.journal.fault is None:
         state.fault = None

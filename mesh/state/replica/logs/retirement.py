@@ -111,7 +111,7 @@ def clean_up(
         for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough, is_awaited=is_awaited):
             yield YieldTurn()
             yield TransactionEnd("clean_up")
-            if state.is_stale:
+            if state.rebuild.is_stale:
                 break
     except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault):
         pass  # the space is read-only, or a block cannot be read; the next round tries again

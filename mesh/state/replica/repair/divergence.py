@@ -47,7 +47,7 @@ class StateVersion(NamedTuple):
 def version_of(state: SpaceState) -> StateVersion | None:
     """Return the version, or ``None`` if the space is empty, differs from its logs, or has writes it may not send."""
     logs = [log for log in state.logs.values() if log.head.seq]
-    if not logs or state.is_stale or state.backup.disputed or state.own.saved != state.own.head:
+    if not logs or state.rebuild.is_stale or state.backup.disputed or state.own.saved != state.own.head:
         return None
     held = {log.actor: log.head.seq for log in logs}
     if state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **held}:
@@ -117,7 +117,7 @@ def adopt(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
     yield Start(base.place(state, new, is_joined=True))
     yield Rebuild(is_forced=True)
     yield EmitFact(StateRepaired(state.title, peer))
-    while state.is_rebuilding:
+    while state.rebuild.is_running:
         yield Pause(AGAIN_NS)
     yield from retirement.check_own_log(state)
     yield ReviewRights()

@@ -60,7 +60,7 @@ def _compact_when_free(state: SpaceState, *, from_disk: bool = False) -> Actions
     """Compact as soon as no other job needs the base. If a gap remains, the next request for it tries again."""
     while True:
         yield TransactionEnd("forced_compaction")
-        if state.may_replace_base and not state.is_stale and not state.backup.disputed:
+        if state.may_replace_base and not state.rebuild.is_stale and not state.backup.disputed:
             if checkpoints.are_used(state):
                 yield from _compact_checkpoint(state)
                 return

@@ -103,7 +103,7 @@ def compact_for_repair(state: SpaceState, floors: Mapping[Origin, int]) -> Actio
     holes only if it is in the base that this node sends.
     """
     spans: dict[Origin, LogSpan] = {}
-    while state.may_replace_base and not state.is_stale and not state.backup.disputed:
+    while state.may_replace_base and not state.rebuild.is_stale and not state.backup.disputed:
         before = spans
         spans = {
             origin: LogSpan(own.slot, own.floor.seq, last)

@@ -156,7 +156,7 @@ class LogWriter:
         if journal.fault is None and self._state.fault is None and journal.has_capacity and not self.is_closed:
             return
         self.check_open()
-        if journal.fault is None and self._state.is_stale:
+        if journal.fault is None and self._state.rebuild.is_stale:
             self._services.later(self.on_recovered)  # the document must not be replaced inside a write
         if self._state.fault is not None or journal.fault is not None:
             raise self._state.fault or SpaceReadOnly(self._state.title, str(journal.fault))
@@ -180,7 +180,7 @@ class LogWriter:
         state.keeps_writes &= has_unsaved
         is_blocked = state.keeps_writes or state.is_shrinking
         is_full = is_blocked or self._services.journal.is_full
-        if is_full and state.doc.is_deleting and not state.is_stale and (state.keeps_writes or not has_unsaved):
+        if is_full and state.doc.is_deleting and not state.rebuild.is_stale and (state.keeps_writes or not has_unsaved):
             state.keeps_writes = True
             return True
         if is_blocked:
@@ -248,7 +248,7 @@ class LogWriter:
             puts.append(self._name_record(log))
         if log.unchecked:
             puts += log.unchecked.on_write()
-        self._state.seqs[log.actor] = self._state.grow(log, frame).seq
+        self._state.grow(log, frame)
         self._store(puts, partial(self._on_own_saved, log, frame))
         may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once
         if may_be_many and self._bundling is None:
@@ -265,7 +265,7 @@ class LogWriter:
 
     def _on_refused(self, puts: list[Put], saved: Callable[[], None], fault: StorageFault) -> None:
         """Undo a write that the disk has refused, unless it is a delete, which may yet free a full volume."""
-        if self._has_only_deletes and isinstance(fault, VolumeFull) and not self._state.is_stale:
+        if self._has_only_deletes and isinstance(fault, VolumeFull) and not self._state.rebuild.is_stale:
             self._state.keeps_writes = True
             self._store(puts, saved)
         else:
@@ -329,7 +329,7 @@ class LogWriter:
         """Accept writes again after a disk fault. A stale document is rebuilt first; each write retries that."""
         if self.open_transaction is None:
             self._perform(rebuild_if_stale(self._state))
-        if not self._state.is_stale:
+        if not self._state.rebuild.is_stale:
             self._state.fault = None
 
     def close(self) -> None:
@@ -359,7 +359,7 @@ class LogWriter:
             return
         if self._services.journal.fault is not None:
             raise self._state.fault or SpaceReadOnly(self._state.title, str(self._services.journal.fault))
-        is_restoring = self._state.fault is not None and self._state.is_rebuilding
+        is_restoring = self._state.fault is not None and self._state.rebuild.is_running
         if self.own.saved.seq < self.own.head.seq or is_restoring:
             await self._saved()
             return
