@@ -146,7 +146,7 @@ class Upkeep:
                 continue
             with contextlib.suppress(StorageFault):  # compaction can wait; nothing is lost by it
                 replica.compact(self._reports.stable(replica))
-            if replica.state.base.is_held:  # the compaction has begun
+            if replica.state.base.lock.is_held:  # the compaction has begun
                 self._reports.stop_asking(replica)
             else:
                 self._reports.start_asking(replica)

@@ -13,7 +13,7 @@ from mesh.state.disk.journal import Journal
 from mesh.state.replica.joining import new_document
 from mesh.state.replica.joining.rebuilding import rebuild
 from mesh.state.replica.model.actions import RunOnThread
-from mesh.state.replica.model.state import Base
+from mesh.state.replica.model.state import BaseLock
 from mesh.transport.base import SECOND
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, frames_of, pair
@@ -90,16 +90,16 @@ def compacted() -> tuple[Table, Peer, Peer]:
 def test_what_is_written_while_a_snapshot_is_joined_is_kept(monkeypatch):
     table, a, new = compacted()
     new.space().counter("n").increment(100)
-    hold, begun = Base.hold, []
+    acquire, begun = BaseLock.acquire, []
 
     def and_write(self):
-        hold(self)
-        if self is inside.replicas(new.spaces)["main"].state.base:
+        acquire(self)
+        if self is inside.replicas(new.spaces)["main"].state.base.lock:
             begun.append(self)
             new.space().counter("n").increment(100)
             new.space().set("written").add("meanwhile")
 
-    monkeypatch.setattr(Base, "hold", and_write)
+    monkeypatch.setattr(BaseLock, "acquire", and_write)
     table.repair()
     table.repair()
     assert begun
@@ -125,7 +125,7 @@ def test_a_large_join_that_fails_holds_no_compaction_and_is_done_again(monkeypat
     with pytest.raises(MemoryError):
         table.repair()
     base = inside.replicas(new.spaces)["main"].state.base
-    assert broken and not base.is_held
+    assert broken and not base.lock.is_held
     monkeypatch.setattr(new_document, "TAIL_OPERATIONS", 1024)
     table.repair()
     assert new.space().value == a.space().value

@@ -93,7 +93,7 @@ def making(state: Any) -> tuple[Actions, list[base.NewBase | None]]:
         results.append((yield from base.make(state, lambda: None)))
 
     actions = whole()
-    assert isinstance(next(actions), RunOnThread) and state.base.is_held
+    assert isinstance(next(actions), RunOnThread) and state.base.lock.is_held
     return actions, results
 
 
@@ -106,14 +106,14 @@ def test_a_new_base_is_written_piece_by_piece() -> None:
     with pytest.raises(StopIteration):
         actions.send(None)
     (result,) = results
-    assert result.head == new.head and not result.parts and state.base.is_held
+    assert result.head == new.head and not result.parts and state.base.lock.is_held
 
 
 def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None:
     state = unplaced()
     actions, results = making(state)
     actions.send(made(state))
-    state.base.is_outdated = True
+    state.base.lock.outdate()
     assert isinstance(actions.send(None), Sweep)
     assert isinstance(actions.send(None), Start)
     with pytest.raises(StopIteration):

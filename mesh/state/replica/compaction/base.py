@@ -179,28 +179,28 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None], staying: Maps =
 
     ``staying`` are the blocks of the live document, if that will not switch to the new ones.
     """
-    state.base.hold()
+    state.base.lock.acquire()
     try:
         new: NewBase | None = yield RunOnThread(partial(_build_and_seal, state, work, state.prunes))
         squeezed = None if new is None else (yield from _fit_in_one_commit(state, new, staying))
     except Exception as failure:
-        state.base.is_held = False
+        state.base.lock.release()
         if isinstance(failure, BlockDamaged):
             yield Start(repair(state))
         raise
     if new is None:
-        state.base.is_held = False
+        state.base.lock.release()
         yield ForceCompaction()
         return None
-    if squeezed is not None and not state.base.is_outdated:
+    if squeezed is not None and not state.base.lock.is_outdated:
         return squeezed
     with contextlib.suppress(StorageFault):
         for puts in _commits(state, new):
-            if state.base.is_outdated:
+            if state.base.lock.is_outdated:
                 break
             yield Save(puts)
             state.base.blocks.on_saved(puts)
-        if not state.base.is_outdated:
+        if not state.base.lock.is_outdated:
             return new._replace(parts=(), lacking=(), blocks={})
     yield from drop(state, new)
     return None
@@ -301,8 +301,8 @@ def _commits(state: SpaceState, new: NewBase) -> Iterator[list[Put]]:
 
 def drop(state: SpaceState, new: NewBase) -> Actions:
     """Discard the result of ``make``, and delete what was written of it."""
-    state.base.is_held = False
-    if state.base.is_outdated:
+    state.base.lock.release()
+    if state.base.lock.is_outdated:
         state.compaction.shrunk_at = 0  # a full volume needs another attempt, even if no further write arrives
     yield Sweep(pieces.named(*new.head))
     yield Start(sweep_blocks(state))
@@ -310,7 +310,7 @@ def drop(state: SpaceState, new: NewBase) -> Actions:
 
 def place(state: SpaceState, new: NewBase, puts: Sequence[Put] = (), *, is_joined: bool = False) -> Actions:
     """Put the result of ``make`` into effect, in one commit with ``puts``."""
-    state.base.is_held = False
+    state.base.lock.release()
     yield from _place(state, new, [*_unwritten(state, new), *puts, new.head], is_joined)
 
 
@@ -319,7 +319,7 @@ def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -
 
     It is written in one commit, because every frame that is stored from now on may depend on it.
     """
-    state.base.is_outdated = True
+    state.base.lock.outdate()
     new = _seal(state, snapshot, state.prunes)
     new = (yield from _fit_in_one_commit(state, new)) or new  # without blocks, this does not wait
     yield from _place(state, new, [*new.parts, new.head], is_joined)
@@ -411,7 +411,7 @@ def sweep_blocks(state: SpaceState) -> Actions:
     is deleted while a base is being built, because that may reuse any stored block.
     """
     base = state.base
-    if base.needs_free_space and not base.is_held and _may_remove_blocks(state):
+    if base.needs_free_space and not base.lock.is_held and _may_remove_blocks(state):
         # These had a reader when the base was queued. The journal merges their deletion with its commit.
         deletes = base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
         if deletes:
@@ -433,18 +433,18 @@ def expand_deltas(state: SpaceState) -> Actions:
         commit = deltas.best_commit(blocks, stored.deltas, pinned, deltas.Commit(), state.host.write_limits())
         if commit is None:
             return
-        state.base.hold()
+        state.base.lock.acquire()
         try:
             expanded = yield RunOnThread(partial(_read_all, stored, commit.expanded))
             deletes = stored.begin_expansion(commit.expanded, maps_in(state.doc))
             yield SaveAhead(list(stored.puts(commit.expanded, expanded)), deletes)
             stored.end_expansion(deletes)
         except StorageFault as fault:  # the deltas stay readable, and the next sweep tries again
-            state.base.is_held = False
+            state.base.lock.release()
             if isinstance(fault, BlockDamaged):
                 yield Start(repair(state))
             return
-        state.base.is_held = False
+        state.base.lock.release()
         yield LogSaved(state.own.slot)  # a compaction may have waited for the base
 
 

@@ -154,7 +154,7 @@ def compact_checkpoint(state: SpaceState, pending: PendingCompaction) -> Actions
         yield TransactionEnd("compaction")
         # While the thread worked, the document may have been replaced, or a log truncated.
         is_current = (
-            state.compaction.checkpoint is pending and not state.rebuild.is_stale and not state.base.is_outdated
+            state.compaction.checkpoint is pending and not state.rebuild.is_stale and not state.base.lock.is_outdated
         )
         state.compaction.checkpoint = None
         if not (is_current and new.snapshot.clock == pending.cut.clock and _is_history(state, new.snapshot)):

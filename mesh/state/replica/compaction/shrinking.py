@@ -43,7 +43,7 @@ def _settle(state: SpaceState) -> Actions:
         yield Seal()
         # A write is undone if its commit fails, which is impossible once it is compacted.
         may_lose_writes = bool(state.own.unsaved) and not state.keeps_writes
-        if not (may_lose_writes or state.rebuild.is_stale or state.base.is_held or state.base.comparisons):
+        if not (may_lose_writes or state.rebuild.is_stale or state.base.lock.is_held or state.base.comparisons):
             return
         yield Pause(AGAIN_NS)
 

@@ -44,7 +44,7 @@ COMPARE_STEPS = 256  # the steps in one turn when the old and the new document a
 class NewDocument:
     """A document under construction. It copies the positions of the logs, so ``load`` and ``run`` may run on a thread.
 
-    The caller must keep the base from being replaced meanwhile (``Base.hold``).
+    The caller must keep the base from being replaced meanwhile (``BaseLock``).
     """
 
     def __init__(self, state: SpaceState) -> None:
@@ -97,7 +97,7 @@ class NewDocument:
     def is_outdated(self) -> bool:
         """Whether the base was replaced, or a log has forked or was truncated, since this was created."""
         state = self._state
-        return state.base.is_outdated or self._rebuilds != state.rebuild.requests or self.forks != state.dropped
+        return state.base.lock.is_outdated or self._rebuilds != state.rebuild.requests or self.forks != state.dropped
 
     @property
     def tips(self) -> dict[Origin, SignedFrame]:

@@ -92,20 +92,20 @@ def _make(state: SpaceState) -> Deciding[NewDocument]:
     state.rebuild.begin_run()
     try:
         while True:
-            while state.base.is_held:
+            while state.base.lock.is_held:
                 yield Pause(AGAIN_NS)
-            state.base.hold()
+            state.base.lock.acquire()
             new = NewDocument(state)
             yield RunOnThread(new.read_on_thread)
             is_whole = False
             with suppress(BlockDamaged):  # the next attempt does without that block
                 is_whole = yield from catch_up(state, new)
-            state.base.is_held = False
+            state.base.lock.release()
             if is_whole:
                 return new
     finally:
         state.rebuild.end_run()
-        state.base.is_held = False
+        state.base.lock.release()
 
 
 def _place(state: SpaceState, new: NewDocument) -> Actions:

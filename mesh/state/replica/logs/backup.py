@@ -69,7 +69,7 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
         return
     if log.slot.origin not in state.backup.disputed:
         state.backup.disputed[log.slot.origin] = set()
-        state.base.is_outdated = True  # a compaction that is under way may have the disputed frames
+        state.base.lock.outdate()  # a compaction that is under way may have the disputed frames
         yield Start(_expire_dispute(state, log))
     if (compacted or seq <= log.saved.seq) and peer not in state.backup.disputed[log.slot.origin]:
         state.backup.disputed[log.slot.origin].add(peer)

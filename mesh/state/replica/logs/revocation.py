@@ -68,7 +68,7 @@ def review(state: SpaceState) -> Actions:
 
     has_risen = any(state.revoked.ends.get(actor, UNLIMITED) > first for actor, first in before.items())
     if truncated or has_risen:
-        state.base.is_outdated = True  # a compaction that is under way has read the logs as they were
+        state.base.lock.outdate()  # a compaction that is under way has read the logs as they were
         state.recount_size()
     if any(log.slot.origin.node == state.node for log in truncated):
         yield FailConfirms()
