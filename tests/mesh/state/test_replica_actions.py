@@ -14,7 +14,7 @@ from mesh.state.disk.write_limits import WriteLimits
 from mesh.state.replica.compaction import base, compactor
 from mesh.state.replica.model.actions import Actions, ForceCompaction, RunOnThread, Save, SaveWithRetry, Start, Sweep
 from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import Base
+from mesh.state.replica.model.state import Base, CompactionState
 from mesh.state.replica.model.stored_blocks import StoredBlocks
 from mesh.transport.base import StorageFault
 from tests.mesh.state.harness import Peer, Table
@@ -76,7 +76,7 @@ def empty_base() -> Base:
 
 def unplaced() -> Any:
     host = SimpleNamespace(write_limits=WriteLimits)
-    return SimpleNamespace(prunes=False, base=empty_base(), host=host, compaction=SimpleNamespace())
+    return SimpleNamespace(prunes=False, base=empty_base(), host=host, compaction=CompactionState(origins_max=64))
 
 
 def made(state: Any, parts: int = 2) -> base.NewBase:

@@ -23,7 +23,6 @@ from crdt.core.block_deltas import Delta
 from crdt.core.blocks import unshared
 from crdt.engine.holes import with_lost
 from crdt.engine.paging import Maps, blocks_in, maps_in
-from crdt.engine.rewrite_cost import RewriteCost
 from mesh.protocol.effects import Head, Held, Slot
 from mesh.state.base import records
 from mesh.state.disk import pieces
@@ -303,7 +302,7 @@ def drop(state: SpaceState, new: NewBase) -> Actions:
     """Discard the result of ``make``, and delete what was written of it."""
     state.base.lock.release()
     if state.base.lock.is_outdated:
-        state.compaction.shrunk_at = 0  # a full volume needs another attempt, even if no further write arrives
+        state.compaction.allow_shrink_retry()  # a full volume needs another attempt, even without a new write
     yield Sweep(pieces.named(*new.head))
     yield Start(sweep_blocks(state))
 
@@ -369,9 +368,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
     base.blocks.maps = new.snapshot.maps
     base.holes = new.snapshot.holes  # the document has the same gaps, so a failed commit need not restore them
-    state.compaction.checkpoint = None
-    state.compaction.cost = RewriteCost()
-    state.compaction.estimated_frames = 0
+    state.compaction.on_new_base()
 
     deletes: list[KeyRange] = []
     if new.needs_free_space:
@@ -460,7 +457,7 @@ def _may_remove_blocks(state: SpaceState) -> bool:
 def unpin_blocks(state: SpaceState, maps: Maps) -> Actions:
     """Release the blocks of ``maps``, which were kept for a reader."""
     state.base.blocks.unpin(maps)
-    state.compaction.shrunk_at = 0  # with these blocks, a compaction may now free enough on a full volume
+    state.compaction.allow_shrink_retry()  # with these blocks, a compaction may now free enough on a full volume
     if maps is not state.base.blocks.maps:
         yield from sweep_blocks(state)
 

@@ -56,10 +56,9 @@ def take_at(state: SpaceState, cut: Snapshot, *, with_unpaged: bool = False) -> 
     compaction has to read the frames from disk.
     """
     weight_max = UNPAGED_WEIGHT_MAX if state.base.unpaged_size <= UNPAGED_BYTES_MAX else -1
-    state.compaction.checkpoint = PendingCompaction(
-        Checkpoint(state.doc, None if with_unpaged else weight_max), cut.bare
-    )
-    return state.compaction.checkpoint
+    pending = PendingCompaction(Checkpoint(state.doc, None if with_unpaged else weight_max), cut.bare)
+    state.compaction.set_checkpoint(pending)
+    return pending
 
 
 def is_history(state: SpaceState, snapshot: Snapshot) -> bool:

@@ -81,8 +81,8 @@ def is_urgent(state: SpaceState) -> bool:
     compaction = state.compaction
     if abs(state.bytes - compaction.measured_at) >= MEASURE_EVERY_BYTES:
         limits = state.host.write_limits()
-        compaction.measured_at = state.bytes
-        compaction.log_bytes_max = max(limits.spare // 4, limits.in_one_commit // 3)
+        log_bytes_max = max(limits.spare // 4, limits.in_one_commit // 3)
+        compaction.on_measured(log_bytes_max, state.bytes)
     return state.bytes >= compaction.log_bytes_max and state.bytes >= state.base.size
 
 
@@ -93,8 +93,8 @@ def lacks_estimate(state: SpaceState) -> bool:
 
 def estimate(state: SpaceState) -> None:
     """Update the figures by which ``is_worth`` decides. That takes too long to do it after each commit."""
-    state.compaction.cost = rewrite_cost(state.doc, state.base.blocks.maps)
-    state.compaction.estimated_frames = state.frames
+    cost = rewrite_cost(state.doc, state.base.blocks.maps)
+    state.compaction.on_estimated(cost, state.frames)
 
 
 def is_overdue(state: SpaceState) -> bool:
@@ -153,12 +153,10 @@ def compact_checkpoint(state: SpaceState, pending: PendingCompaction) -> Actions
             return
         yield TransactionEnd("compaction")
         # While the thread worked, the document may have been replaced, or a log truncated.
-        is_current = (
-            state.compaction.checkpoint is pending and not state.rebuild.is_stale and not state.base.lock.is_outdated
-        )
-        state.compaction.checkpoint = None
+        is_current = state.is_checkpoint_current(pending)
+        state.compaction.drop_checkpoint()
         if not (is_current and new.snapshot.clock == pending.cut.clock and _is_history(state, new.snapshot)):
-            state.compaction.shrunk_at = 0  # a full volume needs another attempt, even if no further write arrives
+            state.compaction.allow_shrink_retry()  # a full volume needs another attempt, even without a new write
             yield from base.drop(state, new)
             return
         pending.checkpoint.rebase(state.doc, new.snapshot.maps)

@@ -48,7 +48,7 @@ def step(state: SpaceState) -> Deciding[bool]:
             return False
         yield TransactionEnd("migration")
         # On a volume that has filled meanwhile, the commit would wait for free space, and delay those of the program.
-        if state.rebuild.is_stale or state.base.lock.is_outdated or new.needs_free_space:
+        if state.is_job_outdated or new.needs_free_space:
             yield from base.drop(state, new)
             return False
         conversion.switch(state.doc, replacements)

@@ -31,7 +31,7 @@ def shrink(state: SpaceState) -> Actions:
     try:
         # Deletes may arrive meanwhile, so the whole is tried again after each part.
         while not (yield from _compact_whole(state)) and (yield from _compact_part(state)):
-            state.compaction.shrunk_at = 0
+            state.compaction.allow_shrink_retry()
     finally:
         state.is_shrinking = False
 
@@ -53,7 +53,7 @@ def _compact_whole(state: SpaceState) -> Deciding[bool]:
     yield from _settle(state)
     if state.compaction.shrunk_at == _position(state):
         return False
-    state.compaction.shrunk_at = _position(state)
+    state.compaction.on_shrink_attempt(_position(state))
     signature = state.base.signature
     pending = yield from checkpoints.take(state, with_unpaged=True)
     if pending:

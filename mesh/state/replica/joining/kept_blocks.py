@@ -32,7 +32,7 @@ def release(state: SpaceState, if_reached: Mapping[str, int] | None = None) -> A
     if is_dropped and not state.host.journal.is_full:
         return
     blocks.kept.clear()
-    state.compaction.shrunk_at = 0  # with these blocks, a compaction may now free enough on a full volume
+    state.compaction.allow_shrink_retry()  # with these blocks, a compaction may now free enough on a full volume
     yield from base.sweep_blocks(state)
     if not blocks.kept:
         yield Write([], [blocks.kept_range()])  # last, so that a crash leaves no block that is not listed

@@ -143,7 +143,7 @@ def replace(state: SpaceState, replay: Replay) -> Document:
     doc.pager.read = state.base.blocks.read  # the blocks that came with a snapshot are on disk by now
     doc.pager.cache = state.host.cache
     doc.stale.follow(old.stale, doc, old)
-    state.compaction.checkpoint = None
+    state.compaction.drop_checkpoint()
     state.on_replayed(replay.seqs)
     if doc.actor != state.own.actor:
         doc.renew(state.own.actor)  # this node began a new log while the document was built

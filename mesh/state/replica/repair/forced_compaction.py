@@ -27,9 +27,7 @@ PEER_WAIT_NS = SECOND  # guess: a node that has started is linked to its peers w
 
 def on_damage(state: SpaceState) -> Actions:
     """Force a compaction because a record is damaged or missing. Repeated calls start only one."""
-    state.compaction.is_readable = False
-    if not state.compaction.is_forced:
-        state.compaction.is_forced = True
+    if state.compaction.force(is_readable=False):
         yield EmitFact(StateDamaged(max(1, len(state.disk.damaged()))))
         yield Pause(0)
         yield from _compact_when_free(state)
@@ -47,9 +45,7 @@ def on_erasure(state: SpaceState) -> Actions:
 
 
 def _force_readable(state: SpaceState, *, from_disk: bool) -> Actions:
-    if not state.compaction.is_forced:
-        state.compaction.is_forced = True
-        state.compaction.is_readable = True
+    if state.compaction.force(is_readable=True):
         if may_have_diverged(state):
             # This disk may be a backup. Let a member reveal that before a new node receives the wrong history.
             yield Pause(PEER_WAIT_NS)
@@ -66,18 +62,18 @@ def _compact_when_free(state: SpaceState, *, from_disk: bool = False) -> Actions
                 return
             if state.compaction.is_readable and (from_disk or state.is_large):
                 # A long log is compacted in parts, one for each request.
-                state.compaction.is_forced = False
+                state.compaction.end_forced()
                 saved = {origin: log.saved for origin, log in state.logs.items()}
                 yield from compactor.compact(state, compactor.spans_of(state, saved))
                 return
             yield Seal()
             stubs = checkpoints.last_stubs(state)
             if stubs is None:
-                state.compaction.is_forced = False
+                state.compaction.end_forced()
                 return
             snapshot = Snapshot(state.name, stubs, state.doc.snapshot()).without(state.pruned)
             if (yield from _is_saved(state, snapshot)):
-                state.compaction.is_forced = False
+                state.compaction.end_forced()
                 yield from base.replace(state, snapshot)
                 return
         yield Pause(AGAIN_NS)
@@ -87,7 +83,7 @@ def _compact_checkpoint(state: SpaceState) -> Actions:
     pending = yield from checkpoints.take(state, with_unpaged=not state.compaction.is_readable)
     if pending is not None and (yield from _is_saved(state, pending.cut)):
         yield from compactor.compact_checkpoint(state, pending)
-    state.compaction.is_forced = False
+    state.compaction.end_forced()
 
 
 def _is_saved(state: SpaceState, snapshot: Snapshot) -> Deciding[bool]:
