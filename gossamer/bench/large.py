@@ -90,7 +90,7 @@ async def collect(alone: Node) -> Phase:
     async with Steps() as steps, Flushes(alone.space("main")) as flushes:
         await asyncio.sleep(0.1)
         replica.perform(clean_up(replica.state, lead=True, is_awaited=lambda actor: True, counted=()))
-        while replica.state.is_collecting:  # noqa: ASYNC110 - no event reports it
+        while replica.state.admission.is_collecting:  # noqa: ASYNC110 - no event reports it
             await asyncio.sleep(0.005)
         await asyncio.sleep(1.0)
     return Phase(steps.longest, steps.whole, flushes.p99)

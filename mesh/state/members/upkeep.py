@@ -82,7 +82,7 @@ class Upkeep:
         rights = self._services.rights
         for replica in self._replicas.values():
             state = replica.state
-            if replica.writer.open_transaction is not None or state.rebuild.is_stale or state.is_collecting:
+            if replica.writer.open_transaction is not None or state.rebuild.is_stale or state.admission.is_collecting:
                 continue
             gc_roles = self._holders.gc_roles(replica.name)  # a partial space has its own leader and members
             lead, counted = gc_roles or mesh_gc_roles

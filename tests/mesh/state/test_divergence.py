@@ -43,7 +43,7 @@ def members(names: str, seed: int = 0, **config: Any) -> tuple[Table, list[Peer]
     table.link_all()
     for each in peers:
         each.space()
-        replica(each).state.is_collecting = True
+        replica(each).state.admission.begin_collecting()
     return table, peers
 
 

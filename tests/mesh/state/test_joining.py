@@ -264,7 +264,7 @@ def test_garbage_of_a_large_space_is_collected_in_many_turns_while_writes_go_on(
     for _ in range(120):
         peers[1].space().counter("n").increment()
         table.env.run_for(1.0)
-        busy += any(each.state.is_collecting for each in replicas)
+        busy += any(each.state.admission.is_collecting for each in replicas)
         if is_replaced and busy == 3:
             for each in replicas:
                 each.perform(rebuild(each.state))

@@ -23,17 +23,18 @@ def shrink(state: SpaceState) -> Actions:
     """Compact the live document, unless it is unchanged since the last attempt. Call it whenever the volume is full."""
     yield Start(base.expand_deltas(state))
     is_small = not state.is_paged and state.base.size + state.bytes < BYTES_MIN
-    is_running = state.is_shrinking and not state.base.needs_free_space  # one that waits may need a successor
+    # A run that waits for free space may need a successor.
+    is_running = state.admission.is_shrinking and not state.base.needs_free_space
     if is_small or is_running or state.backup.disputed or state.compaction.shrunk_at == _position(state):
         return
     # Other writes than deletes would be lost, and each loss would outdate the compaction.
-    state.is_shrinking = True
+    state.admission.begin_shrinking()
     try:
         # Deletes may arrive meanwhile, so the whole is tried again after each part.
         while not (yield from _compact_whole(state)) and (yield from _compact_part(state)):
             state.compaction.allow_shrink_retry()
     finally:
-        state.is_shrinking = False
+        state.admission.end_shrinking()
 
 
 def _settle(state: SpaceState) -> Actions:
@@ -42,7 +43,7 @@ def _settle(state: SpaceState) -> Actions:
         yield TransactionEnd("shrink")
         yield Seal()
         # A write is undone if its commit fails, which is impossible once it is compacted.
-        may_lose_writes = bool(state.own.unsaved) and not state.keeps_writes
+        may_lose_writes = bool(state.own.unsaved) and not state.admission.keeps_writes
         if not (may_lose_writes or state.rebuild.is_stale or state.base.lock.is_held or state.base.comparisons):
             return
         yield Pause(AGAIN_NS)

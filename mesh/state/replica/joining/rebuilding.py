@@ -64,7 +64,7 @@ def rebuild(state: SpaceState, ahead: Mapping[Origin, Head] | None = None) -> Ac
     """
     state.request_rebuild(state.rebuild.ahead if ahead is None else ahead)
     if state.is_large and any(origin.node == state.node for origin in state.rebuild.ahead):
-        state.fault = state.fault or SpaceRestoring(state.title)
+        state.admission.refuse(SpaceRestoring(state.title))
     yield from rebuild_if_stale(state)
 
 
@@ -78,7 +78,7 @@ def rebuild_if_stale(state: SpaceState) -> Actions:
         yield from _place(state, new)
         yield Retry(waited)
     except StorageFault as fault:  # the next local write tries again
-        state.fault = state.fault or SpaceReadOnly(state.title, str(fault))
+        state.admission.refuse(SpaceReadOnly(state.title, str(fault)))
         yield EndFlushes()
     yield from joining.join_waiting(state)
 
@@ -130,7 +130,7 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
     state.rebuild.complete()
     yield Start(notify_watches(state, replace(state, replay)))
     if state.host.journal.fault is None:
-        state.fault = None
+        state.admission.clear_fault()
     yield EndFlushes()
     if state.own in truncated:
         yield from on_damaged(state, "a record of it is damaged on this disk")

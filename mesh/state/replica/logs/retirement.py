@@ -98,7 +98,7 @@ def clean_up(
         known = {Origin.parse(actor).node for actor in answered}
         return all(node in known or is_closed(state, node) for node in counted)
 
-    state.is_collecting = True
+    state.admission.begin_collecting()
     try:
         if state.host.restore is None or state.host.restore.has_former_writes:
             retire(state, state.node)
@@ -116,7 +116,7 @@ def clean_up(
     except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault):
         pass  # the space is read-only, or a block cannot be read; the next round tries again
     finally:
-        state.is_collecting = False
+        state.admission.end_collecting()
 
 
 def clean_up_as_reader(state: SpaceState) -> Actions:

@@ -59,6 +59,7 @@ class LogWriter:
 
     __slots__ = (  # the dict lets the simulator replace methods to inject faults
         "__dict__",
+        "_admission",
         "_batcher",
         "_bundling",
         "_deferred",
@@ -85,6 +86,7 @@ class LogWriter:
         self._services = services
         self._owner = owner
         self._state = state
+        self._admission = state.admission  # each write reads it
         self._perform = perform
         self._batcher = FrameBatcher(services.env, services.journal, services.config, self.seal)
         self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()  # with the sequence number that each awaits
@@ -144,22 +146,22 @@ class LogWriter:
             self.check_home()
         if self.aborted and running_task() in self.aborted:
             raise TransactionSpansAwait(self._state.title)
-        if self.is_suspended and not self._state.is_collecting:
+        if self.is_suspended and not self._admission.is_collecting:
             raise closed(self._state.title)
-        if self.is_stopping and not self._state.is_collecting:
+        if self.is_stopping and not self._admission.is_collecting:
             raise Closed(f"space {self._state.title!r}", "the node is stopping, and accepts no more writes")
         if self._services.is_clone() and not is_own_space(self._state.title):
             raise read_only_clone(self._state.title)
         self._note_write()
-        if (journal.is_full or self._state.keeps_writes or self._state.is_shrinking) and self._admit_delete():
+        if (journal.is_full or self._admission.keeps_writes or self._admission.is_shrinking) and self._admit_delete():
             return
-        if journal.fault is None and self._state.fault is None and journal.has_capacity and not self.is_closed:
+        if journal.fault is None and self._admission.fault is None and journal.has_capacity and not self.is_closed:
             return
         self.check_open()
         if journal.fault is None and self._state.rebuild.is_stale:
             self._services.later(self.on_recovered)  # the document must not be replaced inside a write
-        if self._state.fault is not None or journal.fault is not None:
-            raise self._state.fault or SpaceReadOnly(self._state.title, str(journal.fault))
+        if self._admission.fault is not None or journal.fault is not None:
+            raise self._admission.fault or SpaceReadOnly(self._state.title, str(journal.fault))
         if not journal.has_capacity:
             raise BacklogFull(self._state.title, journal.backlog, self._services.config.backlog_bytes_max)
 
@@ -177,11 +179,13 @@ class LogWriter:
         self.check_open()
         state = self._state
         has_unsaved = bool(self._batcher.items or self.own.unsaved)
-        state.keeps_writes &= has_unsaved
-        is_blocked = state.keeps_writes or state.is_shrinking
+        if not has_unsaved:
+            self._admission.on_nothing_unsaved()
+        is_blocked = self._admission.admits_only_deletes
         is_full = is_blocked or self._services.journal.is_full
-        if is_full and state.doc.is_deleting and not state.rebuild.is_stale and (state.keeps_writes or not has_unsaved):
-            state.keeps_writes = True
+        follows_only_deletes = self._admission.keeps_writes or not has_unsaved
+        if is_full and state.doc.is_deleting and not state.rebuild.is_stale and follows_only_deletes:
+            self._admission.keep_deletes()
             return True
         if is_blocked:
             raise SpaceReadOnly(self._state.title, "the disk is full")
@@ -256,7 +260,7 @@ class LogWriter:
 
     def _store(self, puts: list[Put], saved: Callable[[], None]) -> None:
         journal = self._services.journal
-        if self._state.keeps_writes:
+        if self._admission.keeps_writes:
             # Without a ``lost`` callback the journal retries a failed commit, so these deletes are not undone.
             journal.append(puts, saved=saved)
             journal.retry_soon()
@@ -266,7 +270,7 @@ class LogWriter:
     def _on_refused(self, puts: list[Put], saved: Callable[[], None], fault: StorageFault) -> None:
         """Undo a write that the disk has refused, unless it is a delete, which may yet free a full volume."""
         if self._has_only_deletes and isinstance(fault, VolumeFull) and not self._state.rebuild.is_stale:
-            self._state.keeps_writes = True
+            self._admission.keep_deletes()
             self._store(puts, saved)
         else:
             self._on_own_lost(fault)
@@ -317,7 +321,7 @@ class LogWriter:
     def fail(self, lost: SpaceReadOnly) -> None:
         """Fail all flushes, because their writes were undone."""
         if self._services.journal.fault is not None:
-            self._state.fault = lost
+            self._admission.refuse_after_loss(lost)
         self.fail_flushes(lost)
 
     def fail_flushes(self, lost: MeshError) -> None:
@@ -330,7 +334,7 @@ class LogWriter:
         if self.open_transaction is None:
             self._perform(rebuild_if_stale(self._state))
         if not self._state.rebuild.is_stale:
-            self._state.fault = None
+            self._admission.clear_fault()
 
     def close(self) -> None:
         """Sign the pending changes, and accept no more writes."""
@@ -354,12 +358,12 @@ class LogWriter:
         """Wait until all local writes so far are on disk. Raises ``SpaceReadOnly`` if they were undone."""
         self.check_home()
         self.seal()
-        if (self._state.keeps_writes or self._has_only_deletes) and self.own.unsaved:
+        if (self._admission.keeps_writes or self._has_only_deletes) and self.own.unsaved:
             await self._wait_for_deletes()
             return
         if self._services.journal.fault is not None:
-            raise self._state.fault or SpaceReadOnly(self._state.title, str(self._services.journal.fault))
-        is_restoring = self._state.fault is not None and self._state.rebuild.is_running
+            raise self._admission.fault or SpaceReadOnly(self._state.title, str(self._services.journal.fault))
+        is_restoring = self._admission.fault is not None and self._state.rebuild.is_running
         if self.own.saved.seq < self.own.head.seq or is_restoring:
             await self._saved()
             return
@@ -378,7 +382,7 @@ class LogWriter:
         try:
             while not saved.done():
                 await asyncio.wait([saved], timeout=DELETE_S)
-                if not saved.done() and self._state.keeps_writes:  # otherwise the disk is only slow
+                if not saved.done() and self._admission.keeps_writes:  # otherwise the disk is only slow
                     raise SpaceReadOnly(self._state.title, STILL_FULL)
         finally:
             saved.cancel()
