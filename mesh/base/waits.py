@@ -8,12 +8,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from math import inf
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 from mesh.transport.backoff import Backoff
 from mesh.transport.upkeep import Upkeep, never
 
 T = TypeVar("T")
+NextCheck: TypeAlias = Callable[[], Awaitable[bool]]
 
 RECHECK_S = 0.01  # the shortest time between two wake-ups of one waiter, however busy its node is
 
@@ -27,12 +28,13 @@ async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
 
 
 async def wait_until(
-    condition: Callable[[], object], wake: asyncio.Event | float, timeout_s: float | None = None
+    condition: Callable[[], object], wake: asyncio.Event | float | NextCheck, timeout_s: float | None = None
 ) -> bool:
     """Wait until ``condition()`` is true.
 
     ``wake`` is an event that every change of the condition must set, and that this wait clears. Where no such event
-    exists, it is the polling interval in seconds.
+    exists, it is the polling interval in seconds. A wait with a schedule of its own passes a function, which returns
+    True when the next check is due, or False to give up.
     """
     if timeout_s is not None:
         with suppress(TimeoutError):
@@ -43,6 +45,9 @@ async def wait_until(
         if isinstance(wake, asyncio.Event):
             wake.clear()
             await wake.wait()
+        elif callable(wake):
+            if not await wake():
+                return False
         else:
             await asyncio.sleep(wake)
     return True
@@ -64,22 +69,31 @@ class Progress:
     async def wait_until(
         self, condition: Callable[[], object], timeout_s: float | None = None, due_in: Callable[[], float] = never
     ) -> bool:
+        """Call ``wait_until`` with a check after ``notify``, when a ``due_in`` has passed, and at the timeout."""
         if condition():
             return True
         clock = asyncio.get_running_loop().time
         deadline = inf if timeout_s is None else clock() + timeout_s
         woken_at = clock() - RECHECK_S
-        while True:
-            # This comes before the check, or a time that passes between the two would be missed.
-            due_at = min(deadline, clock() + min(self.due_in(), due_in()))
-            if condition():
-                return True
+
+        def next_due_at() -> float:
+            return min(deadline, clock() + min(self.due_in(), due_in()))
+
+        # This is computed before each check, or a time that passes between the two would be missed.
+        due_at = next_due_at()
+
+        async def next_check() -> bool:
+            nonlocal due_at, woken_at
             if clock() >= deadline:
                 return False
             self._changed.clear()
             await wait_for_event(self._changed, None if due_at == inf else due_at - clock())
             await asyncio.sleep(min(woken_at + RECHECK_S, deadline) - clock())
             woken_at = clock()
+            due_at = next_due_at()
+            return True
+
+        return await wait_until(condition, next_check)
 
 
 async def retry(

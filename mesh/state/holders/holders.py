@@ -19,7 +19,7 @@ from crdt import LogClosed
 from mesh.base.dispatch import Handled
 from mesh.base.errors import MeshError, NotHandedOver, SpaceDropped, SpaceNotReady
 from mesh.base.messages import Compare, Have, Holds
-from mesh.base.waits import wait_for_event
+from mesh.base.waits import wait_for_event, wait_until
 from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
 from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
@@ -535,13 +535,16 @@ class Holders:
 
     async def until(self, is_done: Callable[[], bool], deadline_ns: int) -> bool:
         """Wait until ``is_done`` returns true. Returns ``False`` if the deadline comes first."""
-        while not is_done():
+
+        async def next_check() -> bool:
             now = self._env.mono()
             if now >= deadline_ns:
                 return False
             self._stepped.clear()
             await wait_for_event(self._stepped, min(POLL_NS, deadline_ns - now) / SECOND)
-        return True
+            return True
+
+        return await wait_until(is_done, next_check)
 
     def close(self) -> None:
         self._is_stopping = True
