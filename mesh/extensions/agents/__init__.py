@@ -16,7 +16,7 @@ MANIFEST = Manifest(
         CommandEntry("pool", "cli.commands:pool", "Agents and tasks", reach="any member"),
         CommandEntry("drain", "cli.commands:drain", "Maintenance", before="retire"),
     ),
-    entry_points={"remote": "cli.remote:REMOTE"},
+    entry_points={"remote": "cli.remote:REMOTE", "warm-up": "control:WarmingUp"},
     errors=("errors",),
     spaces=("mesh.agents", "mesh.providers"),
     requests=("mesh/call-arguments", "mesh/call-result", "mesh/drain", "mesh/load"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import asdict
@@ -10,6 +11,8 @@ from typing import Any, Literal
 import msgspec
 
 from mesh.base.dangers import Danger
+from mesh.control.async_client import AsyncClient
+from mesh.control.errors import ControlError
 from mesh.core.control_request import (
     ControlQuery,
     ControlRequest,
@@ -30,6 +33,8 @@ from mesh.extensions.agents.wire import DRAIN
 from mesh.messaging.content.spans import Parent
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
+
+CREW_ANSWER_S = 2.0  # less than the timeout of a probe: a warm-up may block the event loop of its node
 
 
 class Agents(ControlQuery, frozen=True, tag="agents"):
@@ -58,6 +63,22 @@ class WatchAgents(ControlQuery, ControlStream, frozen=True, tag="watch-agents"):
         async with aclosing(AgentsExtension.of(node).host.directory.changes()) as changes:
             async for _ in changes:
                 yield True
+
+
+class WarmingUp(ControlRequest, frozen=True, tag="warming-up"):
+    """Whether an agent on this node has yet to finish its warm-up. The first node of a crew answers for all."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        agents = AgentsExtension.of(node)
+        try:
+            async with asyncio.timeout(CREW_ANSWER_S):
+                for directory in sorted(agents.awaited_crew):
+                    if await AsyncClient(directory).ask("warming-up"):
+                        return True
+                    agents.awaited_crew.discard(directory)
+        except (TimeoutError, ControlError):
+            return True  # that node may still be importing its program
+        return agents.is_warming_up
 
 
 class Pools(ControlQuery, frozen=True, tag="pools"):

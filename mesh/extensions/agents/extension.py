@@ -14,6 +14,8 @@ from mesh.extensions.agents.spaces import directory_spaces
 from mesh.transport.upkeep import UpkeepCall
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from mesh.extensions.agents.agent import Agent
     from mesh.extensions.agents.call import Observers
     from mesh.extensions.agents.caller import Selector
@@ -35,6 +37,7 @@ class AgentsExtension(Extension):
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node
         self.on_answered: Observers = []  # of the current run
+        self.awaited_crew: set[Path] = set()  # data directories of the crew's other nodes, until they have warmed up
         self._folder_version = ""
         self._is_outdated = False
         self._host: Host | None = None
@@ -86,6 +89,11 @@ class AgentsExtension(Extension):
             self._host.folder_version = self._folder_version
             self._host.is_outdated = self._is_outdated
         return self._host
+
+    @property
+    def is_warming_up(self) -> bool:
+        """Whether an agent on this node has yet to finish its warm-up."""
+        return self._host is not None and not all(runner.has_warmed_up for runner in self._host.runners.values())
 
     def set_folder_version(self, version: str, *, is_outdated: bool = False) -> None:
         """Publish the folder and version that this node's code comes from. The node need not be running yet.

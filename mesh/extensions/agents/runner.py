@@ -102,9 +102,14 @@ class Runner:
         return msgspec.structs.replace(self.agent.entry(), state=self.state, is_ready=is_ready)
 
     @property
+    def has_warmed_up(self) -> bool:
+        """Whether the hooks that its first call waits for have run."""
+        return self._is_warm and self._started.is_set()
+
+    @property
     def is_available(self) -> bool:
         """Whether it accepts calls and tasks, as far as it has slots."""
-        is_ready = self._is_warm and self._is_healthy and self._started.is_set()
+        is_ready = self.has_warmed_up and self._is_healthy
         return is_ready and self.state == "active" and not self.agent.problem
 
     # -- slots, which calls and tasks share ----------------------------------------------------------------------------

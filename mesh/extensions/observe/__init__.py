@@ -2,9 +2,10 @@
 
 Other extensions answer the page's requests about their own data, and may declare these entry points:
 
-    "voters"  a control request for the status of Raft groups, which the page diagnoses
-    "trace"   a function that finds a trace by the id of a task
-    "spans"   a function that returns the stored spans of a trace
+    "voters"   a control request for the status of Raft groups, which the page diagnoses
+    "warm-up"  a control request for whether an agent still warms up, which ``/readyz?agents`` waits for
+    "trace"    a function that finds a trace by the id of a task
+    "spans"    a function that returns the stored spans of a trace
 """
 
 from mesh.base.manifest import CommandEntry, Manifest

@@ -208,13 +208,17 @@ async def run(
     leaving = crew_data.prepare(
         folder, {n: each for n, each in names.items() if DATA_VARIABLE not in crew.agents[n].env}
     )
-    nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving], crew_name)
-    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen, advertise))
     directories = {
         node: Path(role.env.get(DATA_VARIABLE) or folder / folder_name(node)).expanduser()  # noqa: ASYNC240
         for name, role in crew.agents.items()
         for node in names[name]
     }
+    staying = [node for each in names.values() for node in each]
+    # A process that is never restarted may have ended before a probe asks for it.
+    restarted = [node for name, role in crew.agents.items() if role.restart != "never" for node in names[name]]
+    awaited = [str(directories[node]) for node in restarted if node != staying[0]]
+    nodes = NodeSettings(str(folder), staying, [*leaving], crew_name, awaited)
+    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen, advertise))
     with crew_data.linked(data, nodes.staying[0]) if data else nullcontext():
         await _supervise(members, directories)
 

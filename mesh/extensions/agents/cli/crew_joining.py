@@ -8,20 +8,33 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from mesh import Node
 from mesh.base.waits import retry
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process import up
+from mesh.cli.process.plugin import Plugin
 from mesh.cli.process.up_options import UpOptions
 from mesh.control.connection import Client
 from mesh.control.data_directories import folder_name
 from mesh.control.errors import ControlError
 from mesh.extensions.agents.cli.crew_settings import NodeSettings
+from mesh.extensions.agents.extension import AgentsExtension
 from mesh.transport.system.files import folder_lock
 
 JOINED_MAX = 3  # nodes to join; they introduce the other members
 STATUS_S = 5.0  # timeout for the status of a busy node
 TURN_S = 120.0  # timeout for all nodes before this one: 256 of them, at 0.4 s each
 POLL_S = 0.02
+
+
+class _FirstNode(Plugin):
+    """Only the first node serves the page, so its ``/readyz?agents`` covers the warm-ups of the whole crew."""
+
+    def __init__(self, crew: NodeSettings) -> None:
+        self._crew = crew
+
+    def prepare_node(self, node: Node) -> None:
+        AgentsExtension.of(node).awaited_crew = set(map(Path, self._crew.awaited))
 
 
 def addresses_of(crew: NodeSettings) -> tuple[str, ...]:
@@ -59,6 +72,8 @@ async def turn_to_start(crew: NodeSettings) -> AsyncIterator[tuple[str, ...]]:
 
 async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None:
     """Run a node as ``gossamer up`` does, when it is its turn to start."""
+    if options.name == crew.staying[0]:
+        options = replace(options, plugins=(*options.plugins, _FirstNode(crew)))
     async with AsyncExitStack() as starting:
         others = await starting.enter_async_context(turn_to_start(crew))
         await up.run(replace(options, join=(*options.join, *others)), lines, on_listening=starting.aclose)

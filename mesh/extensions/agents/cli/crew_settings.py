@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import tomllib
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 AGENT_VARIABLE = "GOSSAMER_AGENT"
@@ -41,12 +41,14 @@ class NodeSettings:
 
     ``folder`` has a data directory for each name in ``staying``, and for each in ``leaving``. The latter are left from
     a higher ``count``, and run only to hand over their data. ``name`` is that of this copy of the crew.
+    ``awaited`` has the data directories of the nodes whose warm-ups the first node reports with its own.
     """
 
     folder: str
     staying: list[str]
     leaving: list[str]
     name: str | None = None
+    awaited: list[str] = field(default_factory=list)
 
     def full_name(self, node: str) -> str:
         """Return what ``node`` is called in the mesh, where other machines may run the same crew."""

@@ -86,13 +86,13 @@ class Api:
         found = await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))
         return _with_texts(found, VALUES[name]) if name in VALUES else found
 
-    async def readiness(self) -> str:
+    async def readiness(self, *, agents: bool = False) -> str:
         """Why the node is not ready, or "". The answer is public, so it never has an error's text, with its paths."""
         if self._own is not None and self._own.absence:
             return self._own.absence
         try:
             async with asyncio.timeout(PROBE_S), self._probes:
-                return str(await self.ask("readiness", {}))
+                return str(await self.ask("readiness", {"agents": agents}))
         except UnknownRequest:
             return ""  # a node without this extension, which answers
         except NoNode:

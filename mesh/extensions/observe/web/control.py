@@ -46,7 +46,9 @@ class Findings(ControlQuery, frozen=True, tag="findings"):
 
 
 class Readiness(ControlQuery, frozen=True, tag="readiness"):
-    """Why the node should get no work now, or "" if it is ready."""
+    """Why the node should get no work now, or "" if it is ready. With ``agents``, their warm-ups count too."""
+
+    agents: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
         context = WebExtension.of(node).context
@@ -61,7 +63,14 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
             return "the node cannot write to its disk"
         if context.joining.awaits("first member"):
             return "the node is looking for other members"
-        return UNREACHED if context.joining.awaits("required member") else ""
+        if context.joining.awaits("required member"):
+            return UNREACHED
+        if self.agents:
+            for extension, target in entry_points("warm-up").items():
+                request = load(extension, target)()
+                if await request.answer(node):
+                    return "an agent is warming up"
+        return ""
 
 
 class Spaces(ControlQuery, frozen=True, tag="spaces"):

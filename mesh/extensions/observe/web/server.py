@@ -86,7 +86,7 @@ class _Routes:
         return web.Response(text="ok\n")
 
     async def _readiness(self, request: web.Request, caller: str) -> web.Response:
-        reason = await self._api.readiness()
+        reason = await self._api.readiness(agents="agents" in request.query)
         return web.Response(text=f"{reason or 'ok'}\n", status=503 if reason else 200)
 
     async def _metrics(self, request: web.Request, caller: str) -> web.Response:

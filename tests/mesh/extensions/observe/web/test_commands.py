@@ -18,6 +18,24 @@ from mesh.extensions.agents.cli.crew_settings import NodeSettings
 from mesh.extensions.observe.cli.page import WebOptions, open_page
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import LONG, Nodes, read_until, until
+from tests.services import free_port
+
+SLOW_MODEL = """
+import pathlib, time, gossamer
+
+def wait_for(name):
+    while not pathlib.Path(__file__).with_name(name).exists():
+        time.sleep(0.05)
+
+wait_for("imported")
+agent = gossamer.Agent("model")
+agent.warmup(lambda: wait_for("loaded"), on_loop=False)
+"""
+CREW = """
+agents.front = {file = "front.py"}
+agents.model = {file = "model.py"}
+agents.setup = {file = "setup.py", restart = "never"}
+"""
 
 
 def status_of(url: str) -> int:
@@ -64,6 +82,30 @@ def test_only_the_first_process_of_a_crew_serves_the_page(tmp_path: Path, monkey
     options = ["--web=127.0.0.1:0", "--web-write", "--no-discovery"]
     first, second = members_of(read_crew(path), path, options, 1, None, NodeSettings("", ["a-1", "a-2"], []), {})
     assert [[each for each in command if each in options] for command in (first, second)] == [options, options[2:]]
+
+
+@pytest.mark.slow
+def test_the_page_of_a_crew_waits_for_the_warm_ups_of_its_other_processes(tmp_path: Path) -> None:
+    (tmp_path / "front.py").write_text("import gossamer\nagent = gossamer.Agent('front')")
+    (tmp_path / "model.py").write_text(SLOW_MODEL)
+    (tmp_path / "setup.py").write_text("raise SystemExit")
+    (tmp_path / "crew.toml").write_text(CREW)
+    address = f"127.0.0.1:{free_port()}"
+    url = f"http://{address}/readyz"
+    with Nodes(tmp_path) as nodes:
+        crew = nodes.spawn("run", f"{tmp_path}/crew.toml", "--no-discovery", "--listen=127.0.0.1:0", f"--web={address}")
+        try:
+            read_until(crew, "page:")
+            until(lambda: status_of(url) == 200)
+            assert status_of(f"{url}?agents") == 503
+            (tmp_path / "imported").touch()
+            read_until(crew, "ready: model")
+            assert status_of(f"{url}?agents") == 503
+            (tmp_path / "loaded").touch()
+            until(lambda: status_of(f"{url}?agents") == 200)
+        finally:  # a crew that is killed leaves its processes running
+            crew.terminate()
+            crew.communicate(timeout=NEVER_S)
 
 
 @pytest.mark.slow

@@ -178,18 +178,36 @@ async def test_bad_input_gets_its_cause(tmp_path: Path) -> None:
 
 async def test_probes_and_metrics_follow_the_node(tmp_path: Path) -> None:
     async with served(tmp_path) as page:
-        assert await page.get("readyz") == await page.get("healthz") == (200, "ok\n")
+        assert await page.get("readyz") == await page.get("readyz?agents") == await page.get("healthz") == (200, "ok\n")
         assert "# TYPE gossamer_" in (await page.get("metrics"))[1]
         await page.control.stop()
         assert [(await page.get(each))[0] for each in ("healthz", "readyz", "metrics")] == [200, 503, 503]
         assert (await page.get("readyz"))[1] == "the node is not running\n"
 
 
+async def test_readiness_waits_for_each_warm_up_only_on_request(tmp_path: Path) -> None:
+    loaded = asyncio.Event()
+    started = asyncio.Event()
+    model = Agent("model")
+    model.warmup(loaded.wait)
+
+    @model.on_start
+    async def start() -> None:
+        started.set()
+
+    async with served(tmp_path, [Agent("plain"), model]) as page:
+        assert await page.get("readyz") == (200, "ok\n")
+        assert await page.get("readyz?agents") == (503, "an agent is warming up\n")
+        loaded.set()
+        await started.wait()
+        assert await page.get("readyz?agents") == (200, "ok\n")
+
+
 async def test_probes_and_metrics_do_not_wait_for_a_frozen_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(api, "PROBE_S", 0.0)
-    monkeypatch.setattr(AsyncClient, "ask", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr(AsyncClient, "ask", lambda *_, **__: asyncio.Event().wait())
     async with served(tmp_path) as page:
         for path in ("readyz", "metrics"):
             status, text = await page.get(path)
