@@ -594,6 +594,21 @@ class Kubernetes(Server):
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
         return json.loads(self.http(method, path, body, headers))
 
+    def shell(self, script: str) -> str:
+        """The output of commands that run in the checkout, and that see no other cluster. Each has to succeed."""
+        done = subprocess.run(
+            ["bash", "-e", "-o", "pipefail", "-c", script],
+            cwd=Path(__file__).parents[1],
+            env={"PATH": os.environ["PATH"], "HOME": str(self.folder), "KUBECONFIG": str(self.kubeconfig)},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        print(f"{time.strftime('%X')} $ {script}\n{done.stdout[-4000:]}{done.stderr[-4000:]}", flush=True)
+        assert done.returncode == 0, f"{script}\n{done.stderr}"
+        return done.stdout.strip()
+
     def _prepare(self) -> Sequence[object]:
         server = program("kube-apiserver")
         etcd = self._stack.enter_context(Etcd())

@@ -12,6 +12,7 @@ from mesh.cli.input.options import GRACE_S
 from mesh.cli.process.stopping import stop_timeout_s
 from tests.deploy.chart import ROOT, HelmFailed, helm, render
 from tests.services import Kubernetes, program
+from tests.vm.guide import Guide
 
 pytestmark = pytest.mark.services
 
@@ -20,6 +21,7 @@ ALL_VALUES = {
     "program": "worker.py",
     "args": ["--log-level", "info"],
     "env": [{"name": "REGION", "value": "eu"}],
+    "waitForAgents": True,
     "mesh": "yes: no",
     "existingSecret": "ours",
     "invitationSecret": "invited",
@@ -70,6 +72,34 @@ def test_the_api_server_takes_the_chart() -> None:
         for key in ("serviceAccountName", "affinity", "envFrom"):
             assert taken[key] == ALL_VALUES[key]
         assert get("apis/autoscaling/v2", "horizontalpodautoscalers", name)["spec"]["scaleTargetRef"]["name"] == name
+
+
+@pytest.mark.parametrize("is_server_side", [True, False], ids=["as Helm 4", "as Helm 3"])
+def test_the_guide_enables_the_autoscaler_and_keeps_the_count(is_server_side: bool) -> None:
+    guide = Guide("docs/operations/containers.md")
+    program("helm")
+    program("kubectl")
+    with Kubernetes() as cluster:
+
+        def count_after(script: str) -> int:
+            cluster.shell(script)
+            return cluster.ask("GET", "/apis/apps/v1/namespaces/default/statefulsets/shop-gossamer")["spec"]["replicas"]
+
+        assert count_after(f"{guide.line('helm install')} --server-side={is_server_side}") == 3
+        assert count_after(guide.line("replicas=5")) == 5
+        repetition = "" if is_server_side else guide.line("kubectl scale")
+        assert count_after(guide.block("kubectl scale") + repetition) == 6
+        cluster.shell("kubectl get horizontalpodautoscaler shop-gossamer")
+        assert count_after(guide.line("image.tag=v2")) == 6
+        assert count_after("helm rollback shop") == 6
+        if is_server_side:
+            assert count_after(guide.line("--force-conflicts")) == 4
+
+
+@pytest.mark.parametrize(("values", "path"), [({}, "/readyz"), ({"waitForAgents": True}, "/readyz?agents")])
+def test_pods_wait_for_their_agents_only_on_request(values: dict[str, bool], path: str) -> None:
+    (container,) = render(**values)["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert container["readinessProbe"]["httpGet"]["path"] == path
 
 
 @pytest.mark.parametrize("grace_s", [0, 600])

@@ -197,6 +197,7 @@ async def test_a_pod_is_lost_with_its_volume(pods: Pods, load: Load) -> None:
 async def test_pods_run_a_crew_with_one_invitation_and_their_settings(tmp_path: Path) -> None:
     objects = render(
         program="tests/deploy/crew.toml",
+        waitForAgents=True,
         invitationSecret="invited",
         config={"log_level": "info", "events_max": 20_000_000, "state": {"blob_bytes_max": "8Gi"}},
         clusterDomain="test",

@@ -17,6 +17,10 @@ replicas: 3 # three keep a task safe while one is lost
 mesh: default # an invitation brings its own
 graceSeconds: 10 # for running steps and calls when a pod stops. Kubernetes waits 90 s more, for the hand-over
 
+# Whether a pod is ready only after the warm-ups of its agents, so that a rollout waits for them.
+# Pods start one at a time, so leave it off if a warm-up needs another pod.
+waitForAgents: false
+
 # A Secret with the keys `secret` and `web-tokens`. Without it, `helm install` creates one, and upgrades keep it.
 # Set it if you apply the output of `helm template`, as Argo CD does: that has a new secret each time.
 existingSecret: ""
@@ -37,6 +41,7 @@ storage:
   className: "" # the cluster's default
 
 # Prometheus has to scrape the pods, and prometheus-adapter has to offer their gauges as custom metrics.
+# On a running release, enable it as docs/operations/containers.md shows. Otherwise the count drops to one pod.
 autoscaling:
   enabled: false
   minReplicas: 3

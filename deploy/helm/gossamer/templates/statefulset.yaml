@@ -115,7 +115,7 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: web}
+            httpGet: {path: "/readyz{{ if .Values.waitForAgents }}?agents{{ end }}", port: web}
             periodSeconds: 5
             timeoutSeconds: 6
           resources: {{ toJson .Values.resources }}
