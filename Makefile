@@ -35,7 +35,7 @@ help:
 	echo "make test-previous  the tests that compare with the previous release, which is installed from the git history"
 	echo "make test-services  the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
 	echo "make test-windows   the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
-	echo "make test-vm        systemd, Docker and power failures on an emulated machine; slow (Debian on x86-64, as root)"
+	echo "make test-vm        systemd, Docker, Kubernetes and power failures on an emulated machine; slow (Debian on x86-64, as root)"
 	echo "make coverage       the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
 	echo "make durations      times all tests, and chooses the fast ones anew"
 	echo "make constraints    pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
@@ -86,6 +86,7 @@ test-windows: $(STAMP) $(WINDOWS)/.installed
 	.ci/test-windows $(WINDOWS) --numprocesses 2 --dist loadfile --max-worker-restart 0 --hypothesis-profile few $(TESTS)
 	GOSSAMER_WINDOWS=$(WINDOWS) $(BIN)/python -m pytest tests/wine
 
+test-vm: export PATH := $(abspath $(SERVICES))/bin:$(PATH)
 test-vm: $(STAMP)
 	.ci/install-vm $(VM)
 	GOSSAMER_VM=$(VM) $(BIN)/python -m pytest --timeout 3600 $(or $(TESTS),tests/vm)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 USER = "anna"
+ADDRESS = "10.0.2.15"
 BOOT_S = 900  # of the host: only a machine that hangs takes that long
 PATIENCE_S = 180  # of the machine
 # Without random addresses, QEMU translates the code of a program once, and not for each process.
@@ -27,19 +28,21 @@ class Machine:
     def __init__(self, image: Path, folder: Path) -> None:
         self.image = image
         self.folder = folder
+        self.qemu: subprocess.Popen[bytes] | None = None
         with socket.create_server(("127.0.0.1", 0)) as probe:
             self.port = probe.getsockname()[1]
         command = ["qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", image / "disk.img", "disk.qcow2"]
         subprocess.run(command, cwd=folder, check=True)
 
-    def boot(self) -> None:
+    def boot(self, second_disk: Path | None = None) -> None:
         options = f"""
             -nodefaults -display none -no-reboot -accel tcg -icount shift=0 -cpu Nehalem -m 4G
             -drive file=disk.qcow2,if=virtio -device virtio-rng-pci -serial file:console.log
             -nic user,model=virtio-net-pci,restrict=on,ipv6=off,hostfwd=tcp:127.0.0.1:{self.port}-:22
         """
         kernel = ["-kernel", self.image / "kernel", "-initrd", self.image / "initrd", "-append", KERNEL_OPTIONS]
-        self.qemu = subprocess.Popen(["qemu-system-x86_64", *options.split(), *kernel], cwd=self.folder)
+        drive = ["-drive", f"file={second_disk},if=virtio,format=raw,readonly=on"] if second_disk else []
+        self.qemu = subprocess.Popen(["qemu-system-x86_64", *options.split(), *drive, *kernel], cwd=self.folder)
         deadline = time.monotonic() + BOOT_S
         while self.attempt("true", user="root").returncode:
             is_booting = self.qemu.poll() is None and time.monotonic() < deadline
@@ -55,8 +58,9 @@ class Machine:
 
     def kill(self) -> None:
         """A power cut: what the machine's kernel has not sent to its disk is lost."""
-        self.qemu.kill()
-        self.qemu.wait()
+        if self.qemu is not None:
+            self.qemu.kill()
+            self.qemu.wait()
 
     def start(self, script: str, *, user: str = USER, **options: Any) -> subprocess.Popen[str]:
         """Run a script in the user's login session, until its first command fails."""
@@ -84,6 +88,11 @@ class Machine:
 
     def write(self, path: str, text: str, *, user: str = USER) -> None:
         self.run(f"printf %s {shlex.quote(text)} | install -D -m 644 /dev/stdin {shlex.quote(path)}", user=user)
+
+    def forward(self, *, to_host: int, to_machine: int) -> None:
+        """Let a port on each side's loopback lead to the same port on the other side."""
+        ports = [f"-R127.0.0.1:{to_host}:127.0.0.1:{to_host}", f"-L127.0.0.1:{to_machine}:127.0.0.1:{to_machine}"]
+        subprocess.run([*self._ssh("root"), "-O", "forward", *ports], cwd=self.folder, check=True)
 
     def log_out(self) -> None:
         subprocess.run([*self._ssh(USER), "-O", "exit"], cwd=self.folder, check=True)
