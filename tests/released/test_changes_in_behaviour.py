@@ -1,11 +1,12 @@
 """Each fix that changes behaviour has two programs, which show that it reaches its fault and no further (README.md)."""
 
-import shutil
+import re
 import subprocess
 import sys
 
 import pytest
 
+from tests.lan.lan import free_ports
 from tests.released.checks import HERE, run
 
 pytestmark = pytest.mark.released
@@ -20,7 +21,12 @@ def run_program(python, program, folder):
     for word in MODULES.keys() & program.stem.split("-"):
         if subprocess.run([python, "-c", f"import {MODULES[word]}"], capture_output=True, check=False).returncode:
             pytest.skip(f"{MODULES[word]} is not installed for {python}")
-    run(python, shutil.copy(program, folder), cwd=folder, python=python)
+    # Many programs name these ports, and two may run at once.
+    first, second = free_ports(2)
+    text = program.read_text(encoding="utf-8").replace(":18001", f":{first}").replace(":18002", f":{second}")
+    copy = folder / program.name
+    copy.write_text(text, encoding="utf-8")
+    run(python, copy, cwd=folder, python=python)
 
 
 def name_of(program):
@@ -43,4 +49,5 @@ def test_nearest_correct_program_passes_on_the_previous_release(program, previou
 def test_fixed_program_fails_on_the_previous_release(program, previous_python, tmp_path):
     with pytest.raises(AssertionError) as failure:
         run_program(previous_python, program, tmp_path)
-    assert not any(error in str(failure.value) for error in ("ImportError", "ModuleNotFoundError"))
+    # It must reach its fault. Its own message may quote a worker's error, so only the end of a traceback counts.
+    assert not re.search(r"^\s*[\w.]*(ImportError|ModuleNotFoundError|CannotListen):", str(failure.value), re.MULTILINE)
