@@ -77,9 +77,9 @@ class Cluster(Kubernetes):
             assert time.monotonic() < deadline, self.shell("kubectl get nodes,pods,events")
             time.sleep(2)
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         return [
-            *super()._prepare(),
+            *super().prepare(),
             "--kubelet-preferred-address-types=Hostname",
             f"--kubelet-client-certificate={self._cert}",
             f"--kubelet-client-key={self._cert}",
