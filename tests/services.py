@@ -112,7 +112,7 @@ class Server:
             authority = Authority(self.folder)
             self.cacert, self._cert = authority.path, authority.sign("server")
             self.client_cert = authority.sign("client", uri="urn:client")  # etcd refuses one with a common name
-            self._command = [str(each) for each in self._prepare()]
+            self._command = [str(each) for each in self.prepare()]
             self._stack.callback(self.kill)
             self.start()
             if self.password:
@@ -161,7 +161,7 @@ class Server:
         with opener.open(request, timeout=30) as answer:
             return answer.read()
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         """Write the files that the server needs, and return its command."""
         raise NotImplementedError
 
@@ -222,7 +222,7 @@ class Redis(Server):
 
     client, ready = ("redis", "redis"), "Ready to accept connections"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         command = [program("redis-server"), "--bind", HOST, "--port", 0 if self.tls else self.port, "--save", ""]
         command += ["--appendonly", "yes", "--appendfsync", "always", "--requirepass", self.password]
         if self.tls:
@@ -236,7 +236,7 @@ class RabbitMQ(Server):
 
     client, ready, user = ("aio_pika", "rabbitmq"), "Server startup complete", "guest"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         server, epmd, epmd_port = program("rabbitmq-server"), program("epmd"), str(free_port())
         settings = [f"default_pass = {self.password or 'guest'}", "log.console = true", "log.file = false"]
         if self.tls:
@@ -290,7 +290,7 @@ class ApacheKafka(Server):
         # The controller answers before the broker knows of the topic.
         self._wait(lambda: name in self.admin.list_topics(timeout=START_S).topics)
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         java = [program("kafka-run-class"), "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
         java += ["-XX:-UsePerfData", f"-Djava.io.tmpdir={self.folder}"]
         self.admin_address = f"{HOST}:{free_port()}"
@@ -406,7 +406,7 @@ class Etcd(Server):
 
     user = "root"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         program("etcd")
         self._environment = ETCD_ENVIRONMENT
         url = f"{'https' if self.tls else 'http'}://{self.address}"
@@ -432,7 +432,7 @@ class Consul(Server):
 
     ready = "Synced node info"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         ports = {"dns": -1, "http": -1, "grpc": -1, "serf_wan": -1, "server": free_port(), "serf_lan": free_port()}
         settings: dict[str, Any] = {
             "server": True,
@@ -459,7 +459,7 @@ class ZooKeeper(Server):
 
     client, user = ("kazoo", "zookeeper"), "test"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         shares = [Path(each).parent / "share/java" for each in os.get_exec_path()]
         jars = next((each for each in shares if (each / "zookeeper.jar").exists()), None)
         if jars is None:
@@ -525,7 +525,7 @@ class Dnsmasq(Server):
         script = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
         return [program("unshare"), "--mount", "sh", "-c", script, str(self._resolv_conf), *command]
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         self._hosts, self._resolv_conf = self._write("hosts"), self._write("resolv.conf", f"nameserver {self.host}")
         command = [program("dnsmasq"), "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts"]
         command += ["--bind-interfaces", f"--listen-address={self.host}", f"--port={self.port}", "--local=/test/"]
@@ -538,7 +538,7 @@ class PostgreSQL(Server):
     client, ready, user = ("asyncpg", "postgres"), "ready to accept connections", "test"
     crash = signal.SIGQUIT  # no checkpoint, as with SIGKILL; but its workers, which leave the group, end too
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         self._cert.chmod(0o600)
         if os.geteuid() == 0:
             self._account = {"user": NOBODY, "group": NOBODY, "extra_groups": []}
@@ -563,7 +563,7 @@ class MongoDB(Server):
 
     client, ready, user = ("pymongo", "mongodb"), "Waiting for connections", "test"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         command = [program("mongod"), "--dbpath", self.folder, "--bind_ip", HOST, "--port", self.port, "--nounixsocket"]
         command += ["--wiredTigerCacheSizeGB", 0.25, "--setParameter", "diagnosticDataCollectionEnabled=false"]
         if self.password:
@@ -609,7 +609,7 @@ class Kubernetes(Server):
         assert done.returncode == 0, f"{script}\n{done.stderr}"
         return done.stdout.strip()
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         server = program("kube-apiserver")
         etcd = self._stack.enter_context(Etcd())
         cluster = {"server": f"https://{self.address}", "certificate-authority": str(self.cacert)}

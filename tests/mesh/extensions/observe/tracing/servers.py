@@ -25,7 +25,7 @@ class Jaeger(Server):
         "query.grpc-server.host-port",
     )
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         addresses = {flag: f"{HOST}:{free_port()}" for flag in ("collector.zipkin.host-port", *self.OTHER_PORTS)}
         addresses["query.http-server.host-port"] = self.address
         addresses["reporter.grpc.host-port"] = addresses["collector.grpc-server.host-port"]
@@ -39,7 +39,7 @@ class OpenSearch(Server):
 
     ready = r"recovered \[\d+\] indices"
 
-    def _prepare(self) -> Sequence[object]:
+    def prepare(self) -> Sequence[object]:
         command = [program("opensearch")]
         config = self.folder / "config"
         config.mkdir()
