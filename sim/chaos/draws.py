@@ -164,7 +164,6 @@ RESTARTS = ("kill", "crash", "sigterm")  # these affect even a program that does
 EARLY_FALLBACK = (0.25, 0.7)
 LATE_FALLBACK = (0.8, 0.95)
 SPARE_PLACE = "if no other fault has an effect"  # no app reaches this place, so only the fallback injects a spare
-SPARE_S = 2.5  # long enough for an idle mesh to notice
 NOTICEABLE_S = (2.5, 5.0, 10.0)  # lengths of a fault that even an idle mesh notices
 
 
@@ -269,8 +268,10 @@ def _draw_spare(world: World, classes: Sequence[str], victims: Sequence[str], se
         return []
     victim = world.seed.stream("nemesis/spare").choice(victims)
     end = round(seconds * SECOND)
-    begin = round(EARLY_FALLBACK[0] * end)
-    return [Planned(begin, end - begin, kind, (victim, TARGETED, SPARE_PLACE, SPARE_S), f"{kind}.spare")]
+    begin = round(LATE_FALLBACK[0] * end)
+    length = end - begin
+    # It lasts to the end. After an earlier restart, all waiting faults would strike the program's first lines.
+    return [Planned(begin, length, kind, (victim, TARGETED, SPARE_PLACE, length / SECOND), f"{kind}.spare")]
 
 
 def _draw_early(rng: Random, kind: str, name: str, names: Sequence[str], seconds: float) -> Planned:
