@@ -64,9 +64,9 @@ async def test_a_gateway_keeps_a_private_namespace_out_of_shared_state(monkeypat
             await client.create_task_push_notification_config(
                 TaskPushNotificationConfig(task_id=task.id, url=gateway.url)
             )
-        PushTargets(node).put(task.id, TaskPushNotificationConfig(url=gateway.url), 0)  # as any writer can
+        PushTargets(node).put("hr", task.id, TaskPushNotificationConfig(url=gateway.url), 0)  # as any writer can
         await (public := await node.submit("report"))
-        PushTargets(node).put(public.id, TaskPushNotificationConfig(url=gateway.url), 0)
+        PushTargets(node).put("default", public.id, TaskPushNotificationConfig(url=gateway.url), 0)
         await eventually(lambda: public.id in pushed)
         assert pushed == {public.id}
 
