@@ -66,7 +66,7 @@ def shrugs(world: World) -> None:
 
 def test_a_failure_names_the_line_and_so_does_an_error_that_only_a_log_heard() -> None:
     broken = next(each for each in map(breaks_sometimes.run, range(20)) if each.error)
-    assert re.search(r"too slow \(stories\.py:\d+ in breaks_sometimes; seed", broken.explain()), broken.explain()
+    assert re.search(r"too slow \(toy_scenarios\.py:\d+ in breaks_sometimes; seed", broken.explain()), broken.explain()
     held = shrugs.run(1)
     (line,) = held.logged()
     assert held.error is None and line in held.configuration()
