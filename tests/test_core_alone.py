@@ -71,8 +71,9 @@ $ gossamer admin create --key admin.key
 $ gossamer invite office --key admin.key --role admin > office.invite
 $ gossamer up --invite office.invite --data office --listen 127.0.0.1:0 --no-discovery  # keeps running
 ready: …
-$ gossamer revoke office --force --key admin.key --data office  # then Ctrl-C in both
+$ gossamer revoke office --force --key admin.key --data office
 revoked office
+$ gossamer leave --data office
 """
 ALL_THAT_IS_LEFT = """
 import gossamer
