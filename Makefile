@@ -44,7 +44,7 @@ help:
 	echo "make lint           ruff and mypy"
 	echo "make docs           the manual and the API reference, as a site in site/"
 	echo "make bench          measurements, each beside its reference"
-	echo "make performance    writes docs/reference/performance.md from one run; half an hour on an idle Linux machine"
+	echo "make performance    writes docs/reference/performance.md from one run; about an hour on an idle Linux machine"
 
 demo: $(READY)
 	$(BIN)/gossamer demo
