@@ -232,7 +232,7 @@ class TaskCall:
         # All events are read, for the files of earlier calls.
         async with aclosing(self.access.events(self._id)) as events:
             async for event in events:
-                if last is not None and event.seq < last.seq:  # a majority has replaced what came before
+                if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
                     files = _Files()
                     self._after = 0
                 last = event

@@ -139,7 +139,7 @@ class MeshBackend:
         """Forward what a task emits, until it has ended or asks a question."""
         emitted: Emitted = []
         was_asking = after > 0
-        async with aclosing(task.events(after)) as events:
+        async with aclosing(task.events(after, repeat_seq=True)) as events:
             async for event in events:
                 if event.voided:
                     emitted = _drop_void(emitted, event, turn)

@@ -407,8 +407,12 @@ class TaskHandle(Generic[Result]):
             self.id, status.task.name, status.state, status.error, once, can_retry=can_retry, note=advice_on(status)
         )
 
-    async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
-        """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
+    async def events(self, after: int = 0, *, repeat_seq: bool = False) -> AsyncGenerator[TaskEvent, None]:
+        """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``.
+
+        After a partition, the majority may replace events that you have read. New ones with the same numbers are then
+        skipped. With ``repeat_seq``, the values of steps among them are delivered under the last ``seq`` instead.
+        """
         if not isinstance(after, int | float):
             raise TypeError(f"`after` must be an event number, got {after!r:.80}; convert text with `int(…)`")
         pending: list[TaskEvent] = []
@@ -417,7 +421,8 @@ class TaskHandle(Generic[Result]):
         history = History(self._tasks.store, self.id, source and source.again(), Status(self.id, pending))
         history.is_firm = self._history.is_firm
         retry = _OutageRetry()
-        cursor = EventCursor(after)
+        cursor = EventCursor(after, repeat_seq=repeat_seq)
+        has_warned = False
         is_replaced = False
         has_more = True
         while has_more or pending or not history.status.is_over:
@@ -436,7 +441,7 @@ class TaskHandle(Generic[Result]):
                     if history.is_firm:
                         # A gateway computes what it shows from the events, so it needs all those of the new history.
                         after = 0
-                        cursor = EventCursor(after)
+                        cursor = EventCursor(after, repeat_seq=repeat_seq)
                 if is_replaced and not has_more:
                     # Only the whole history shows which values it lacks.
                     cursor.rebase(pending)
@@ -447,6 +452,13 @@ class TaskHandle(Generic[Result]):
                 if status.seq > self.known.seq or history.is_firm:
                     # A caller that reacts to an event must not find an older status on the handle.
                     await self._history.follow(source)
+            if cursor.has_skipped and not has_warned:
+                has_warned = True
+                log.warning(
+                    "a watcher of the task %s misses values, since a majority has replaced events that it had read; "
+                    "read the events again from 0, or use `task.events(repeat_seq=True)`",
+                    self.id,
+                )
             for event in events:
                 if event.question is not None:
                     self.known.question_records.last_read = [event.text]

@@ -1,7 +1,8 @@
 """Selects the events that a watcher has yet to get, also after a majority has replaced entries of the journal.
 
 The numbers of the new history are then partly used up. Renumbering its events would make ``events(after)`` skip some.
-So the values of steps among them are delivered under the last number, and the tries of the old history are voided.
+So the values of steps among them can only come under the last number, which a watcher must ask for: it may use the
+number as a key. The tries of the old history are voided in any case.
 """
 
 from __future__ import annotations
@@ -28,8 +29,10 @@ class _EventId(NamedTuple):
 class EventCursor:
     """The position of one watcher, who wants the events with a number above ``after``."""
 
-    def __init__(self, after: int) -> None:
+    def __init__(self, after: int, *, repeat_seq: bool) -> None:
+        self.has_skipped = False  # a value of a step was left out, because its number was used up
         self._after = after
+        self._repeat_seq = repeat_seq
         self._last_seq = after
         self._last_values: dict[tuple[str, int], _EventId] = {}  # of each try whose values the watcher keeps
         self._unreported: dict[tuple[str, int], None] = {}  # void tries, for the next event that it gets
@@ -52,7 +55,10 @@ class EventCursor:
                 # The new history is shorter. Under its own number the end would be taken for a repeat.
                 selected.append(self._deliver(event, self._last_seq + 1))
             elif self._is_missed(event) and event.step_try not in void_tries:
-                selected.append(self._deliver(event, self._last_seq))
+                if self._repeat_seq:
+                    selected.append(self._deliver(event, self._last_seq))
+                else:
+                    self.has_skipped = True
         return selected
 
     def _is_missed(self, event: TaskEvent) -> bool:

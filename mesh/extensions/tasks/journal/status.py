@@ -74,8 +74,7 @@ class TaskEvent:
 
     ``seq`` numbers the events from 1 without gaps, and any node can read them again from any number. ``epoch``
     increases with each new owner; values that an earlier owner emitted after its last step may be emitted again.
-    ``node`` is the id of the owner, or "" while there is none. If a majority replaces events that a watcher has got,
-    the values of steps that it would miss come under the last ``seq``.
+    ``node`` is the id of the owner, or "" while there is none.
 
     ``value`` is what the task emitted. ``text`` is the progress text, the name of a step or question, or the reason for
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.

@@ -149,7 +149,8 @@ async def json_events_of(node: Node, id: str, after: int) -> list[Any]:
         return [SimpleNamespace(**json.loads(json.dumps(item))) async for item in items]
 
 
-def check_watchers(seed: int, fault: str) -> None:
+def watch_program(seed: int, fault: str, **options: bool) -> tuple[dict[str, list[Any]], list[str]]:
+    """Return the events of each watcher, and the words of the tries that count."""
     rng = Random(f"{seed} {fault}")
     program = Program(rng, is_fatal=fault.startswith("retry"))
     with World(seed=seed) as world:
@@ -165,8 +166,10 @@ def check_watchers(seed: int, fault: str) -> None:
 
         async def watch(name: str, node: Node) -> None:
             after = seen[name][-1].seq if seen[name] else 0
-            read = json_events_of(node, task.id, after) if name == "json" else events_of(node.task(task.id), after)
-            seen[name] += await read
+            if name == "json":
+                seen[name] += await json_events_of(node, task.id, after)
+            else:
+                seen[name] += [event async for event in node.task(task.id).events(after, **options)]
 
         async def begin(name: str, node: Node) -> None:
             watching.append(asyncio.create_task(watch(name, node)))
@@ -201,15 +204,26 @@ def check_watchers(seed: int, fault: str) -> None:
             finish_all()
         wanted = by_try([world.run(task.result(firm=True), WITHIN_S)])
         seen["late"] = world.run(events_of(task))
-    for name, events in seen.items():
-        assert by_try(kept_values(events)) == wanted, name
-        assert list(dict.fromkeys(event.seq for event in events)) == [*range(1, events[-1].seq + 1)], name
+    return seen, wanted
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_watcher_keeps_the_values_of_the_tries_that_count(seed: int, fault: str) -> None:
-    check_watchers(seed, fault)
+    seen, wanted = watch_program(seed, fault, repeat_seq=True)
+    for name, events in seen.items():
+        assert by_try(kept_values(events)) == wanted, name
+        assert list(dict.fromkeys(event.seq for event in events)) == [*range(1, events[-1].seq + 1)], name
+
+
+@pytest.mark.parametrize("fault", ["isolated owner", "isolated watcher"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_by_default_numbers_are_unique_and_missed_values_are_reported(seed: int, fault: str, caplog) -> None:
+    seen, wanted = watch_program(seed, fault)
+    for name, events in seen.items():
+        assert [event.seq for event in events] == [*range(1, len(events) + 1)], name
+    incomplete = [name for name, events in seen.items() if by_try(kept_values(events)) != wanted]
+    assert len(incomplete) <= caplog.text.count("misses values") <= 1
 
 
 @pytest.mark.parametrize("seed", range(4))
