@@ -110,6 +110,13 @@ async def test_a_gateway_refuses_a_request_with_two_lengths() -> None:
     assert status == 400
 
 
+@pytest.mark.parametrize("hosts", [b"", b"Host: localhost\r\n" * 2])
+async def test_a_gateway_refuses_http_1_1_without_exactly_one_host(hosts: bytes) -> None:
+    async with gateway_connection() as connection:
+        status, _ = await exchange(connection, b"GET / HTTP/1.1\r\n%b\r\n" % hosts)
+    assert status == 400
+
+
 async def test_a_client_that_offered_an_upgrade_is_seen_to_leave() -> None:
     """That cancels its call. h11 stops reading after such a request."""
     seen = asyncio.Queue[str]()
