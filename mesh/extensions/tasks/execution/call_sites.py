@@ -3,6 +3,7 @@
 A cancel withdraws a ``once`` that all agents have refused. That is right for a charge, but not for a release in a
 ``finally`` block or the exit of a ``with``. If those were entered without an error, only the call stack shows them.
 A replay with an earlier interruption would find them too, but with other data: it rolls back where the task commits.
+A call under ``asyncio.shield`` counts as a clean-up too, since the cancel is not meant to reach it.
 
 So this module reads the caller's frames, as an exception to the rule. In any doubt the call is kept.
 """
@@ -95,14 +96,12 @@ def _is_ordinary(line: Line) -> bool:
     code = line.code
     if line.number is None or code.co_name in ("__exit__", "__aexit__"):
         return False
-    layouts, statements = _parse("".join(_first_source(code.co_filename, code)))
+    layouts, nodes = _parse("".join(_first_source(code.co_filename, code)))
     # The file may have changed since it was loaded. It counts only if it still has this function at the same place.
     if _layout(code) not in layouts:
         return False
     # A statement around the function's definition says nothing about its call.
-    return not any(
-        line.number in _cleanup_lines(node, line) for node in statements if node.lineno >= code.co_firstlineno
-    )
+    return not any(line.number in _cleanup_lines(node, line) for node in nodes if node.lineno >= code.co_firstlineno)
 
 
 @lru_cache(1024)
@@ -113,8 +112,8 @@ def _first_source(file: str, code: CodeType) -> list[str]:
 
 
 @lru_cache(16)
-def _parse(source: str) -> tuple[set[object], list[ast.stmt]]:
-    """Return the layouts of a module's functions, and its statements."""
+def _parse(source: str) -> tuple[set[object], list[ast.stmt | ast.Call]]:
+    """Return the layouts of a module's functions, and its statements and calls."""
     try:
         with warnings.catch_warnings(action="ignore"):  # the import has shown them
             tree = ast.parse(source)
@@ -124,7 +123,7 @@ def _parse(source: str) -> tuple[set[object], list[ast.stmt]]:
     # The list grows in this loop.
     for function in functions:
         functions.extend(value for value in function.co_consts if isinstance(value, CodeType))
-    return set(map(_layout, functions)), [node for node in ast.walk(tree) if isinstance(node, ast.stmt)]
+    return set(map(_layout, functions)), [node for node in ast.walk(tree) if isinstance(node, ast.stmt | ast.Call)]
 
 
 def _layout(code: CodeType) -> object:
@@ -132,8 +131,11 @@ def _layout(code: CodeType) -> object:
     return code.co_qualname, tuple(code.co_positions())
 
 
-def _cleanup_lines(node: ast.stmt, scope: Line) -> Iterator[int]:
-    if isinstance(node, ast.With | ast.AsyncWith):
+def _cleanup_lines(node: ast.stmt | ast.Call, scope: Line) -> Iterator[int]:
+    if isinstance(node, ast.Call):
+        if _resolve(node.func, scope) is asyncio.shield:
+            yield from _lines(node, node)
+    elif isinstance(node, ast.With | ast.AsyncWith):
         # During the exit, the frame is on a line of the header.
         yield from _lines(node, node.items[-1].context_expr)
     elif isinstance(node, ast.Try | ast.TryStar):
@@ -151,7 +153,7 @@ def _may_catch_cancel(classes: object) -> bool:
 
 
 def _resolve(expression: ast.expr | None, scope: Line) -> object:
-    """Return what an ``except`` clause names, without running any code. Return None if the globals do not show it."""
+    """Return what ``expression`` names, without running any code. Return None if the globals do not show it."""
     code = scope.code
     match expression:
         case ast.Tuple(items):
@@ -163,5 +165,5 @@ def _resolve(expression: ast.expr | None, scope: Line) -> object:
     return None
 
 
-def _lines(first: ast.stmt, last: ast.stmt | ast.expr) -> range:
+def _lines(first: ast.stmt | ast.expr, last: ast.stmt | ast.expr) -> range:
     return range(first.lineno, (last.end_lineno or last.lineno) + 1)

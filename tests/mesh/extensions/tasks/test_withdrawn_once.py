@@ -215,6 +215,15 @@ async def in_an_exit_stack(ctx: TaskContext):
     await stack.aclose()
 
 
+async def under_a_shield(ctx: TaskContext):
+    await asyncio.shield(book(ctx, "refund"))
+
+
+async def in_a_branch_that_is_shielded_later(ctx: TaskContext):
+    branch = asyncio.create_task(book(ctx, "refund"))
+    await asyncio.shield(branch)
+
+
 async def in_a_handler(ctx: TaskContext):
     try:
         raise Fatal("a flat tyre")
@@ -249,6 +258,8 @@ async def in_a_function_with_other_effects(ctx: TaskContext):
         awaited_in_finally,
         in_the_exit_of_a_with,
         in_an_exit_stack,
+        under_a_shield,
+        in_a_branch_that_is_shielded_later,
         in_a_handler,
         in_a_step,
         in_a_function_with_other_effects,
@@ -335,11 +346,7 @@ async def in_a_with_that_refunds(ctx):
         stack.pop_all()
 
 
-async def shielded(ctx):
-    await asyncio.shield(book(ctx, "charge"))
-
-
-@pytest.mark.parametrize("rest", [first_call, refund_unless_done, in_a_with_that_refunds, shielded])
+@pytest.mark.parametrize("rest", [first_call, refund_unless_done, in_a_with_that_refunds])
 def test_a_withdrawal_has_the_effects_of_a_cancel_just_before_the_call(rest):
     """So a program that is right whenever its cancel arrives stays right."""
 
