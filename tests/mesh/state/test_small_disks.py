@@ -6,9 +6,10 @@ from random import Random
 
 import pytest
 
-from gossamer import MeshError, NodeConfig, StateConfig
+from gossamer import MeshError, NodeConfig, StateConfig, StorageFault
 from gossamer.sim import World, converged
 from mesh.state.base import records
+from tests import inside
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 200))]
 CONFIG = NodeConfig(state=StateConfig(fold_bytes=64 << 10, absent_log_bytes_max=32 << 10))
@@ -229,3 +230,24 @@ def test_scattered_edits_do_not_rewrite_a_table_but_deleted_records_do():
                 del scans_of(office)[id]
         world.run_for(10)
         assert office.machine.disk.size() < 60_000
+
+
+def test_a_base_whose_commit_fails_leaves_the_description_of_the_old_one(monkeypatch):
+    """The size decides when the next compaction is due, and how much it may write."""
+    with World(seed=1) as world:
+        (logger,) = world.spawn(1, config=CONFIG)
+        base = inside.replica(logger.node.space()).state.base
+        before = base.size, base.unpaged_size, base.signature
+        commit = logger.machine.disk.commit
+        refused = []
+
+        def refuse_bases(storage, puts, deletes):
+            if any(table == records.BASE for table, _, _ in puts):
+                refused.append(puts)
+                raise StorageFault("input/output error")
+            commit(storage, puts, deletes)
+
+        monkeypatch.setattr(logger.machine.disk, "commit", refuse_bases)
+        logger.node.register("camera").set(Random(1).randbytes(100_000))
+        world.run_until(lambda: refused and base.is_free, within=60)
+        assert (base.size, base.unpaged_size, base.signature) == before

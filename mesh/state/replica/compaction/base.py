@@ -361,7 +361,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     state.pruned = new.snapshot.pruned
     state.recount_size()
 
-    described_before = base.unpaged_size, base.signature, base.blocks.maps
+    described_before = base.size, base.unpaged_size, base.signature, base.blocks.maps
     base.size = new.size
     base.unsaved = new.raw
     base.unpaged_size = new.unpaged_size
@@ -385,7 +385,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         if base.unsaved is new.raw:  # otherwise a newer base contains this one, and its commit is retried
             base.unsaved = None
             base.pieces = pieces_before
-            base.unpaged_size, base.signature, base.blocks.maps = described_before
+            base.size, base.unpaged_size, base.signature, base.blocks.maps = described_before
             state.pruned = pruned_before
             for log, kept in before.items():
                 log.floor, log.stub, log.frames, log.bytes = kept
