@@ -251,3 +251,23 @@ def test_a_base_whose_commit_fails_leaves_the_description_of_the_old_one(monkeyp
         logger.node.register("camera").set(Random(1).randbytes(100_000))
         world.run_until(lambda: refused and base.is_free, within=60)
         assert (base.size, base.unpaged_size, base.signature) == before
+
+
+@pytest.mark.usefixtures("small_blocks")
+def test_a_full_disk_accepts_small_writes_after_a_compaction_that_frees_nothing():
+    """After a restart, the first write that does not fit makes the node write its unchanged base again."""
+    with World(seed=1) as world:
+        (logger,) = world.spawn(1, config=CONFIG)
+        loaded(world, logger, Random(1))
+        logger.node.register("logo").set(Random(1).randbytes(15_000))
+        world.run_for(10)
+        fill(logger)
+        for _ in range(2):
+            logger.stop()
+            logger.restart()
+            scans_of(logger)["large"] = Scan(bytes(50_000))
+            with pytest.raises(MeshError, match="full"):
+                world.run(logger.node.space().flush())
+            world.run_for(60)
+        logger.node.counter("starts").increment()
+        world.run(logger.node.space().flush())

@@ -374,7 +374,9 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     if new.needs_free_space:
         base.needs_free_space = True
         base.blocks.on_queued(puts)
-        deletes = [key_range for key_range in swept if not base.pins[key_range]]
+        # A full volume admits only a commit with deletes, and a small base may replace nothing but the old head.
+        deletes = [(records.BASE, state.key, state.key + b"\0")]
+        deletes += [key_range for key_range in swept if not base.pins[key_range]]
         if _may_remove_blocks(state):
             deletes += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
     puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
