@@ -1,7 +1,7 @@
 """What a compaction frees and writes, on simulated disks of a limited size."""
 
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, replace
 from random import Random
 
 import pytest
@@ -230,6 +230,52 @@ def test_scattered_edits_do_not_rewrite_a_table_but_deleted_records_do():
                 del scans_of(office)[id]
         world.run_for(10)
         assert office.machine.disk.size() < 60_000
+
+
+@pytest.mark.usefixtures("small_blocks")
+@pytest.mark.parametrize("is_partitioned", [True, False])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_deletes_of_the_member_that_has_filled_a_disk_free_it_whenever_they_arrive(seed, is_partitioned):
+    rng = Random(seed)
+    config = NodeConfig(state=replace(CONFIG.state, retry_min_s=0.01, retry_max_s=rng.choice([0.02, 1])))
+    with World(seed=seed) as world:
+        office, kiosk = world.spawn(2, config=config)
+        kiosk.machine.disk.capacity = VOLUME_BYTES
+        world.run_for(5)
+        written = {}
+        for _ in range(30):
+            batch = {f"{len(written) + number:03}": Scan(rng.randbytes(5000)) for number in range(8)}
+            scans_of(office).update(batch)
+            written |= batch
+            world.run_for(rng.uniform(0, 0.1))
+
+        async def write() -> bool:
+            with suppress(MeshError):
+                kiosk.node.register("note").set(rng.randbytes(20_000))
+                await kiosk.node.space().flush()
+                return True
+            return False
+
+        world.run_for(rng.uniform(1, 20))
+        assert not world.run_in(kiosk, write())
+        if rng.random() < 0.5:
+            kiosk.stop()
+            kiosk.restart()
+            world.run_for(rng.choice([0, 0, 1]))
+        doomed = sorted(written)[5:]
+        rng.shuffle(doomed)
+        # After the partition the kiosk needs a snapshot, while frames that do not fit still wait for its disk.
+        with world.partition([office], [kiosk]) if is_partitioned else nullcontext():
+            for id in doomed:
+                del scans_of(office)[id]
+                if rng.random() < 0.05:
+                    world.run_for(rng.choice([0.001, 0.02, 0.3]))
+                    world.run_in(kiosk, write())
+            world.run_for(20)
+        world.run_until(lambda: kiosk.machine.disk.size() < VOLUME_BYTES // 2, within=120)
+        world.run_for(5)
+        assert world.run_in(kiosk, write())
+        assert dict(scans_of(kiosk).items()) == {id: written[id] for id in sorted(written)[:5]}
 
 
 def test_a_base_whose_commit_fails_leaves_the_description_of_the_old_one(monkeypatch):

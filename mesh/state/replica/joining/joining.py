@@ -199,8 +199,9 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
     """Build a document from this node's state and ``snapshot``, and replace the live document by it."""
     is_admitted = False
     while True:
-        while not state.may_replace_base:
+        while not (state.may_replace_base or _may_free_the_volume(state)):
             yield Pause(AGAIN_NS)
+        must_free_space = not state.may_replace_base
         new = NewDocument(state)
         live = None if is_admitted else LiveClock(dict(state.doc.clock), state.doc.retired)
         shared = _shared_with(state, snapshot) if snapshot.holes else {}
@@ -212,6 +213,9 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
                 return
             is_admitted = True  # a writer with an open log accepted it
     if made is None:
+        return
+    if must_free_space and not made.needs_free_space:  # its commit would wait behind those that do not fit
+        yield from base.drop(state, made)
         return
     grown: Grown | None = None
     try:
@@ -234,6 +238,11 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
         yield from salvage.set_holes(state, made.snapshot)
         yield from _advance_logs(state, grown, peer, [], base.place(state, made, is_joined=True))
         yield Start(showing)
+
+
+def _may_free_the_volume(state: SpaceState) -> bool:
+    """Whether a join may begin although commits wait for a full volume. Only its deletes may ever make them fit."""
+    return state.host.journal.is_full and not state.base.lock.is_held
 
 
 def _shared_with(state: SpaceState, snapshot: Snapshot) -> dict[Origin, int]:
