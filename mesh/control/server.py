@@ -55,12 +55,13 @@ class ControlServer:
         process.chaos = chaos
         process.invitation = invitation or {}
         self._responder = Responder(process.context, start_later)  # not the node's tasks: "leave" outlasts those
-        self._server: asyncio.Server | None = None
+        self._listener: LocalListener | None = None
+        self._server: asyncio.Server | None = None  # None while the listener's connections only wait
         self._sessions: dict[Session, asyncio.Task[Any]] = {}  # each with the task that reads its connection
         self._elsewhere: Path | None = None  # where the socket really is, when the data directory cannot hold it
 
-    async def start(self) -> None:
-        """Listen. The node must hold the data directory already: a socket found there is a left-over."""
+    def listen(self) -> LocalListener:
+        """Create the socket. The node must hold the data directory already: a socket found there is a left-over."""
         path = self._data / SOCKET
         remove(path)
         try:
@@ -70,12 +71,17 @@ class ControlServer:
             self._elsewhere = spare_folder()
             self._listener = LocalListener(self._elsewhere / SOCKET, CLIENTS_MAX)
             make_link(path, self._elsewhere / SOCKET)
-        listening = hold(self._listener.socket)
-        self._server = await serve_locally(listening, self._listener.token, self._accept, CLIENTS_MAX)
+        hold(self._listener.socket)
+        return self._listener
+
+    async def start(self) -> None:
+        """Answer commands, including those that have connected since ``listen``."""
+        listener = self._listener or self.listen()
+        self._server = await serve_locally(listener.socket, listener.token, self._accept, CLIENTS_MAX)
 
     async def stop(self) -> None:
         """Answer no more, and remove the socket. Commands that asked the node to leave continue to wait."""
-        if self._server is None:
+        if self._server is None or self._listener is None:
             return
         self._listener.withdraw()
         self._server.close()
@@ -84,6 +90,7 @@ class ControlServer:
         remove(self._data / SOCKET)
         if self._elsewhere is not None:
             shutil.rmtree(self._elsewhere, ignore_errors=True)  # a clean-up of /tmp may have removed it
+        self._listener = None
         self._server = None
 
     async def end_leave_requests(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 from mesh.base.version import own_version
@@ -35,6 +36,9 @@ class ControlSocket(Extension):
         context = self.context
         if not context.is_simulated:
             self._server = ControlServer(context.node, self._data, leave=_refuse_to_leave, version=own_version())
+            # A command may come before the loop's next turn. After a failure, ``_serve`` tries again and reports it.
+            with suppress(OSError):
+                self._server.listen()
             context.spawn(self._serve(self._server), "control socket")
 
     async def _serve(self, server: ControlServer) -> None:

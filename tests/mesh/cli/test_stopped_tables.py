@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import ControlSocket, Node, create_backup, restore_backup
+from mesh.control.connection import is_running
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL
 from tests.mesh.cli.test_sql import Capture, Item, Sale, folder  # noqa: F401 - a fixture
@@ -87,3 +88,11 @@ async def test_a_directory_that_cannot_serve_the_command_counts_as_no_node() -> 
     async with Node("app", data="data", **LOCAL):
         assert await gossamer("sql", "SELECT 1") == 3
         assert await gossamer("table", "export", "sales") == 3
+
+
+async def test_a_node_is_not_taken_for_a_stopped_one_right_after_its_start() -> None:
+    node = Node("app", data="data", extensions=[ControlSocket], **LOCAL)
+    for _ in range(2):
+        async with node:
+            assert is_running(Path("data"))
+        assert not is_running(Path("data"))
