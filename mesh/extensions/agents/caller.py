@@ -340,8 +340,11 @@ class Caller:
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
         usable = (not tries.asked and self._subset(selector)) or self.usable(selector)
-        if tries.step_try is not None and tries.step_try.declined_by and selector.conversation is None:
-            usable = [offer for offer in usable if _handler(offer) not in tries.step_try.declined_by] or usable
+        untried = usable
+        step_try = tries.step_try if selector.conversation is None else None
+        if step_try is not None and step_try.declined_by:
+            untried = [offer for offer in usable if _handler(offer) not in step_try.declined_by]
+            usable = untried or usable
         left = {key: each for each in usable if (key := key_of(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
@@ -363,6 +366,8 @@ class Caller:
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
             key = self.balancer.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
+        if step_try is not None and len(untried) > 1:
+            step_try.replaceable.add(_handler(left[key]))
         if tries.assignment is not None:
             tries.assignment.assign(left[key])
         return left[key]

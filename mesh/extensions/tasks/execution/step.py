@@ -114,6 +114,7 @@ class Step:
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
         self._declined_by: frozenset[tuple[object, str]] = frozenset()  # see ``CurrentTry``
+        self._replaceable: set[tuple[object, str]] = set()  # likewise, of its last try
         self._note = ""  # for ``Uncertain``
         self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
         self._began_ms = 0  # start time of its last try
@@ -215,8 +216,10 @@ class Step:
             fatal_tries = fatal_tries + 1 if is_fatal(error) else 0
             restarts_period = is_excused(error, failed, attempt.retries)
             elapsed_s = 0.0 if restarts_period else loop.time() - began
+            # So may one that has not been asked yet.
+            final_tries = fatal_tries if self._replaceable.isdisjoint(_failed_handlers(error)) else 0
             pause_s = self._policy.pause_s(
-                error, failed, attempt.retries, elapsed_s, attempt.own.rng, fatal_tries=fatal_tries
+                error, failed, attempt.retries, elapsed_s, attempt.own.rng, fatal_tries=final_tries
             )
             if pause_s is None:
                 return await self._record()
@@ -233,9 +236,7 @@ class Step:
     def _note_providers(self, error: Exception) -> None:
         """Send the next try to another provider, so that the ``Fatal`` of a single one cannot end the period."""
         if is_fatal(error) and self._policy.retry_for_s is not None and self._policy.retries is None:
-            self._declined_by |= {
-                (part.node, part.request) for part in leaves(error) if isinstance(part, HandlerFailed)
-            }
+            self._declined_by |= _failed_handlers(error)
         else:
             self._declined_by = frozenset()
 
@@ -439,6 +440,7 @@ class Step:
         operation = self._operation
         # Asyncio tasks that the step starts inherit its try. They must not keep the attempt in memory.
         attempt = weakref.ref(self._attempt)
+        self._replaceable = set()
         return CurrentTry(
             began=operation.try_began,
             timeout_s=self._policy.timeout_s or inf,
@@ -447,6 +449,7 @@ class Step:
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
             declined_by=self._declined_by,
+            replaceable=self._replaceable,
             on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._sites else None,
         )
 
@@ -604,6 +607,10 @@ def _on_all_refused(reference: weakref.ref[Step]) -> None:
     step = reference()
     if step is not None and step.should_withdraw():
         raise _Withdrawn
+
+
+def _failed_handlers(error: Exception) -> set[tuple[object, str]]:
+    return {(part.node, part.request) for part in leaves(error) if isinstance(part, HandlerFailed)}
 
 
 def _on_provider_wait(reference: weakref.ref[RunningAttempt], step: str, seconds: float) -> None:

@@ -127,6 +127,34 @@ def test_one_provider_with_a_wrong_key_ends_no_period(seed, recovers):
         assert [world.run(task.refresh()).state for task in tasks] == ["completed" if recovers else "failed"] * 12
 
 
+@pytest.mark.parametrize(("count", "last_accepts"), [(2, False), (3, False), (5, False), (5, True)])
+def test_a_period_outlasts_fatal_errors_until_each_provider_was_asked(count, last_accepts):
+    asked = []
+
+    def hotel(number):
+        async def room() -> None:
+            asked.append(number)
+            if not last_accepts or len(set(asked)) < count:
+                raise Fatal("no room is free")
+
+        return room
+
+    async def trip(ctx: TaskContext) -> None:
+        await ctx.options(retry_for=600).step("room", desk.node.call, "room")
+
+    with World(seed=1, skip_idle=True) as world:
+        desk, *hotels = world.spawn(1 + count)
+        for number, host in enumerate(hotels):
+            host.node.add(Agent("hotel")).capability("room")(hotel(number))
+        desk.node.add(Agent("desk")).task("trip")(trip)
+        world.run_for(2)
+        task = world.run(desk.node.submit("trip"))
+        world.run_for(100)
+        assert world.run(task.refresh()).state == ("completed" if last_accepts else "failed")
+    assert set(asked) == set(range(count))
+    assert len(asked) == max(3, count)
+
+
 def test_other_errors_of_a_capability_keep_the_period():
     assert tries_of(OSError("Fatal"), is_remote=True, retry_for=600, outage_s=14) == ([0, 1, 3, 7, 15], "completed")
 
