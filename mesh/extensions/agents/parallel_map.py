@@ -60,6 +60,7 @@ class _Batch:
     stops: int = 0  # losses that count towards ``STOPS_MAX``
     failed_at: dict[Key, Exception] = field(default_factory=dict)  # where it has timed out or lacked a module
     avoided: Container[Key] = ()  # further providers that probably lack that module
+    lacked_at: float = math.inf  # when it first met a missing module
     rate_limit_s: float = 0.0  # the longest pause that it has met
     limit_error: Exception | None = None  # of its last run that has met a rate limit
 
@@ -162,6 +163,7 @@ class ParallelMap:
         self._changed = asyncio.Event()  # the providers or the window may have changed, or the job is complete
         self._has_begun = False  # a provider has taken a call, so an absent one is probably restarting
         self._progress_at = 0.0  # when such a call last ended
+        self._result_at = -math.inf  # when one last ended without an error
         self._busy_at = -math.inf  # when a refusal last showed that some provider has not stopped
         self._rate_limit_s = 0.0  # the longest pause of a provider, which is added to the wait for a result
         self._lacking: set[Key] = set()  # the providers that have raised ``ImportError``
@@ -306,6 +308,7 @@ class ParallelMap:
                 f"{self._selector.capability!r} was given {count} items and must return a list of that length"
             )
         self._note_progress(batch)
+        self._result_at = self._progress_at
         assert batch.offer is not None
         node, entry, capability = batch.offer
         self._crashes.on_result(node)
@@ -350,7 +353,7 @@ class ParallelMap:
         if not _is_refusal(error):
             self._note_progress(batch)
             return self._take_retry(batch, error)
-        if batch.lacks_module and not self._untried(batch):
+        if batch.lacks_module and not self._may_wait_for_module(batch):
             return False
         return self._may_wait(is_busy=isinstance(error, ProvidersBusy))
 
@@ -380,6 +383,16 @@ class ParallelMap:
         # A provider may have returned in time, and still be working on its first calls.
         return any(batch.asked_at <= deadline for batches in self._in_flight.values() for batch in batches)
 
+    def _may_wait_for_module(self, batch: _Batch) -> bool:
+        """Whether ``batch`` keeps waiting for an untried provider. Failures of other items do not extend that wait."""
+        untried = self._untried(batch)
+        if not untried:
+            return False
+        if self._timeout is None or any(self._in_flight[key] for key in untried):
+            return True
+        deadline = max(batch.lacked_at, self._result_at) + self._timeout + self._rate_limit_s
+        return asyncio.get_running_loop().time() <= deadline
+
     def _take_retry(self, batch: _Batch, error: Exception) -> bool:
         """Return whether to repeat a call that may have run, and count that."""
         if batch.offer is None:
@@ -402,6 +415,7 @@ class ParallelMap:
             )
         elif hint_of(error) == NO_MODULE and capability.idempotent:
             batch.failed_at[key_of(batch.offer)] = error
+            batch.lacked_at = min(batch.lacked_at, self._progress_at)
             self._lacking.add(key_of(batch.offer))
             is_repeatable = bool(self._untried(batch))
         elif is_repeatable and capability.idempotent and self._retries > 0 and (was_dead or self._has_stopped(node)):

@@ -296,6 +296,21 @@ def test_a_job_avoids_the_machines_without_a_package(world: World, broken: int) 
     assert world.run(desk.call_each("work", [2] * 30, timeout=5), within=35) == [2] * 30
 
 
+@pytest.mark.parametrize("slots", [1, 8])
+@pytest.mark.parametrize("seed", range(2))
+def test_an_import_error_waits_one_timeout_for_a_busy_provider(seed: int, slots: int) -> None:
+    with World(seed) as world:
+        desk, busy, broken = world.spawn(3)
+        busy.node.add(offering(sleep, idempotent=True, max_concurrency=1))
+        world.run_for(3)
+        world.start_in(broken, broken.node.call("work", 250, timeout=None))
+        world.run_for(1)
+        broken.node.add(offering(lack_package, idempotent=True, max_concurrency=slots))
+        world.run_for(3)
+        with pytest.raises(HandlerFailed, match="install openpyxl"):
+            world.run(desk.node.call_each("work", [1] * 400, timeout=30), within=35)
+
+
 @pytest.mark.parametrize(
     ("error", "idempotent", "retries", "expected"),
     [(ImportError, True, 9, 3), (ImportError, True, 1, 2), (ImportError, False, 9, 1), (KeyError, True, 9, 1)],
