@@ -119,6 +119,7 @@ def test_a_cut_under_a_request_ends_it_before_its_timeout() -> None:
 def test_requests_and_replies_that_a_frozen_relay_holds_are_sent_again_and_handled_once(seed: int) -> None:
     with mesh(seed, open_links_max=0) as (world, _):
         one, other = strangers(world)
+        world.partition([one], [other])  # the overlay could link them, and the receiver would be frozen
         world.run_in(one, ask(one, other, "before"))
         calls = [world.start_in(one, ask(one, other, "x" * 5000 + str(at), 0.2, at / 20)) for at in range(12)]
         paths = {each: world.network.path(one.machine, each.machine) for each in world.nodes[1:]}
