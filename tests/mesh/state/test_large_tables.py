@@ -104,7 +104,11 @@ class TableWorkload(Workload):
                 order.lines = [*order.lines[-2:], rng.randrange(100)]
         inside.write(super())(node, element, rng)
 
+    def _is_in_blocks(self, world):
+        return all(state_of(node.node.space("main")).base.blocks.maps for node in world.nodes if node.alive)
+
     def check_end(self, messages=3.0):
+        self.world.run_until(self._is_in_blocks, within=5.0)  # faults may have put off the first compaction until now
         for node in self.world.nodes:
             if node.alive:
                 space = node.node.space("main")
@@ -116,7 +120,6 @@ class TableWorkload(Workload):
                     assert reported.pop(change.id, None) == change.old
                     reported |= {change.id: change.new} if change.new else {}
                 assert reported == expected
-                assert state_of(space).base.blocks.maps
         return super().check_end(messages)
 
 
