@@ -486,7 +486,7 @@ class TaskRun:
         if not check.is_certain:
             self.own.give_slot()
             await self.own.wait(lambda: self.own.is_leaving, SECOND_REPLAY_S)
-            return Released(SECOND_REPLAY)
+            return Released(NODE_IS_LEAVING if self.own.is_leaving else SECOND_REPLAY)
         reason = (
             f"it is held, and waits for fitting code: {check.summary}. Deploy code that makes the recorded calls, or "
             f"cancel the task. `gossamer task resolve {self.status.id} --accept` continues it with this code: recorded "

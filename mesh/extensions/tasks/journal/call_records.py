@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
+from msgspec.structs import replace
+
 from mesh.extensions.tasks.journal.entries import CallDiffered, CallDigested
 
 Digests: TypeAlias = dict[str, bytes]
@@ -81,6 +83,15 @@ class CallRecords:
             record.varying = record.varying_with(self.code, entry.digests)
             record.seen[self.code] = entry.digests
             record.last = entry
+
+    def forget_doubts(self) -> None:
+        """Let the next replay count as the first of two, since the node of the last one has stopped.
+
+        A deploy may have changed another module meanwhile, and its new value would seem to vary between runs.
+        """
+        for record in self.by_name.values():
+            if record.last is not None and record.last.is_doubted:
+                record.last = replace(record.last, is_doubted=False)
 
     def accept(self) -> None:
         """Let the calls of the next replay count as the recorded ones."""

@@ -20,7 +20,16 @@ import pytest
 from gossamer import MeshError, Node, TaskHandle
 from gossamer.sim import World
 from mesh.extensions.tasks.execution.replay_check import ReplayCheck
-from tests.mesh.extensions.tasks.promises.deploys import EDITS, HARMLESS, HELPER, Bank, Release, Releases, calls_in
+from tests.mesh.extensions.tasks.promises.deploys import (
+    EDITS,
+    HARMLESS,
+    HELPER,
+    Bank,
+    Call,
+    Release,
+    Releases,
+    calls_in,
+)
 from tests.mesh.extensions.tasks.support import SECRET
 
 pytestmark = pytest.mark.pure
@@ -182,6 +191,28 @@ def check_helper_seed(seed: int) -> Counter[str]:
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(6, 200))])
 def test_an_edit_in_a_helper_module_pays_no_other_price(seed: int) -> None:
     check_helper_seed(seed)
+
+
+@pytest.mark.parametrize("kills", [False, True])
+@pytest.mark.parametrize("gap_s", [0.1, 0.5, 0.9, 1.5])
+def test_two_deploys_in_a_row_do_not_make_a_price_look_like_a_live_value(gap_s: float, *, kills: bool) -> None:
+    """A second replay follows the first after a second, and the next deploy may come between them."""
+    calls = (Call("ask", 1, "approval"), Call("step", 2, "pack", seconds=3.0), Call("once", 3, "pay"))
+    with World(0) as world:
+        site = Site(world, Release(calls), size=1)
+        site.tasks.append(site.run(site.desk.node.submit("order", 0)))
+        site.run(site.attend(events=1))
+        site.releases.append(Release(calls, price=120))
+        site.restart(kills=False)
+        world.run_until(lambda: "pack" in site.tasks[0].status.outcomes)
+        world.run_for(gap_s)
+
+        site.releases.append(Release(calls, price=140))
+        site.restart(kills=kills)
+        assert site.run(site.attend()) == ["held"]
+        assert not site.bank.paid
+        for fault in world.faults:
+            fault.asked = False  # the task may be held already
 
 
 @pytest.mark.soak
