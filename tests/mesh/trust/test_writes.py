@@ -342,6 +342,8 @@ def test_a_cut_needs_a_holder_of_each_partial_space(world: World) -> None:
     with world.partition([a], [b]), world.partition([hall], [b]), pytest.raises(NotSo, match=r"orders.*undone: b"):
         world.run_in(a, Cut(keys).answer(a.node))
     world.run_until(everybody_sees_everybody, within=30.0)
+    # Gossip can tell that b is alive before the link is back, over which b has to answer.
+    world.run_until(lambda: all(member.rtt_ms is not None for member in a.node.members()), within=30.0)
     made = world.run_in(a, Cut(keys).answer(a.node))
     publish(world, a, lambda: Revocation("hall", 1 << 45, (), made))
     world.run_for(1.0)
