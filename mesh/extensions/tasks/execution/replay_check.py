@@ -93,9 +93,9 @@ class ReplayCheck:
     # -- recorded calls ----------------------------------------------------------------------------------------------
 
     def expect_again(self, names: list[str]) -> None:
-        """Note that a new run of a function has yet to repeat these operations."""
+        """Note that a new run of a function has yet to repeat these operations, unless their start was withdrawn."""
         expected = self._journal.status.call_records.expected
-        for name in names:
+        for name in filter(self._has_begun, names):
             if name in expected and (identity := identity_of(expected[name].entry)):
                 self._uncalled.setdefault(identity, set()).add(name)
 

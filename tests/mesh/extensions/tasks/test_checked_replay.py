@@ -446,3 +446,30 @@ def test_a_fingerprint_covers_the_module(tmp_path: Any, has_source: bool) -> Non
         return code_fingerprint(module["order"]).tree
 
     assert fingerprint(1, "a.py") == fingerprint(1, "b.py") != fingerprint(20, "a.py")
+
+
+def test_a_once_that_runs_again_does_not_count_as_skipped_by_an_equal_one():
+    paid = []
+
+    async def pay(amount: int) -> None:
+        await asyncio.sleep(2)
+        paid.append(amount)
+
+    async def order(ctx: TaskContext) -> None:
+        await ctx.once("first", pay, 50)
+        await ctx.once("second", pay, 50)
+
+    with World(seed=1) as world:
+        (worker,) = world.spawn(1)
+        worker.node.add(Agent("shop")).task("order")(order)
+        task = world.run(worker.node.submit("order"))
+        world.run_for(1)
+        worker.kill()
+        worker.restart()
+        worker.node.add(Agent("shop")).task("order")(order)
+        world.run_for(10)
+
+        task = worker.node.task(task.id)
+        world.run(task.resolve("first", run_again=True))
+        world.run_for(10)
+        assert (paid, world.run(task.refresh()).state) == ([50, 50], "completed")

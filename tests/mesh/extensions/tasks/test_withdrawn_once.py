@@ -400,3 +400,12 @@ def test_a_finally_block_around_the_definition_keeps_no_charge():
 def test_a_stop_hands_a_refused_call_to_the_next_owner(function):
     ledger, status = cancel_at_a_busy_bank(function, stops=True)
     assert (len(ledger), status.state) == (1, "completed")
+
+
+def test_a_call_that_was_handed_over_does_not_count_as_skipped_by_an_equal_one():
+    async def two_instalments(ctx: TaskContext):
+        for name in ("first", "second"):
+            await ctx.once(name, shop.node.call, "book", "instalment")
+
+    ledger, status = cancel_at_a_busy_bank(two_instalments, stops=True)
+    assert (ledger, status.state) == (["instalment", "instalment"], "completed")
