@@ -203,6 +203,8 @@ class ReplayCheck:
     def judge_answers(self, *, with_open: bool = False) -> None:
         """Add a difference for each answered question whose data differ from the record, unless they vary."""
         status = self._journal.status
+        varying: list[CallDiffered] = []
+        has_doubt = False
         for name, (call, last) in list(self._other_data.items()):
             record = status.call_records.by_name.get(name)
             if record is None or not (with_open or status.answer_to(name)):
@@ -213,11 +215,18 @@ class ReplayCheck:
                 continue
             alike = set() if last is None else paths - differing(last.digests, call.digests)
             is_doubted = not alike and not (last and last.is_doubted)
-            self._journal.add(CallDiffered(name, call.digests, is_doubted))
+            has_doubt |= is_doubted
+            if alike:
+                self._journal.add(CallDiffered(name, call.digests))
+            else:
+                varying.append(CallDiffered(name, call.digests))
             if alike or is_doubted:
                 self.differences.append(_difference(record.entry, alike or paths))
                 self.is_certain |= bool(alike)
                 self.has_other_data = True
+        # The next replay has to settle all of them. Otherwise two questions could ask for another replay in turns.
+        for entry in varying:
+            self._journal.add(replace(entry, is_doubted=has_doubt))
 
     def _may_be_reworded(self, call: CallDigested) -> bool:
         """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""

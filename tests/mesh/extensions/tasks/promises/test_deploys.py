@@ -162,7 +162,7 @@ def check_seed(seed: int) -> Counter[str]:
     return site.reached
 
 
-@pytest.mark.parametrize("seed", [*range(16), 145, 153])
+@pytest.mark.parametrize("seed", [*range(16), 145, 153, 267])
 def test_a_task_ends_consistently_or_is_held(seed: int) -> None:
     check_seed(seed)
 
