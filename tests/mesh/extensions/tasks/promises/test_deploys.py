@@ -215,6 +215,23 @@ def test_two_deploys_in_a_row_do_not_make_a_price_look_like_a_live_value(gap_s: 
             fault.asked = False  # the task may be held already
 
 
+@pytest.mark.parametrize("kills", [False, True])
+def test_a_live_value_holds_no_task_that_is_restarted_between_its_two_replays(*, kills: bool) -> None:
+    calls = (Call("ask", 1, "approval", has_time=True), Call("step", 2, "pack", seconds=3.0), Call("once", 3, "pay"))
+    with World(0) as world:
+        site = Site(world, Release(calls), size=1)
+        site.tasks.append(site.run(site.desk.node.submit("order", 0)))
+        site.run(site.attend(events=1))
+        site.restart(kills=False)
+        world.run_until(lambda: "pack" in site.tasks[0].status.outcomes)
+        world.run_for(0.5)
+        assert not site.bank.paid
+
+        site.restart(kills=kills)
+        assert site.run(site.attend()) == ["completed"]
+        assert site.bank.paid == {(0, 3): [103]}
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("first", range(0, 1000, 100))
 def test_a_task_ends_consistently_or_is_held_for_many_seeds(first: int) -> None:
