@@ -278,6 +278,47 @@ def test_deletes_of_the_member_that_has_filled_a_disk_free_it_whenever_they_arri
         assert dict(scans_of(kiosk).items()) == {id: written[id] for id in sorted(written)[:5]}
 
 
+@pytest.mark.usefixtures("small_blocks")
+@pytest.mark.parametrize("remedy", ["deletes", "a larger volume"])
+@pytest.mark.parametrize("seed", SEEDS[:9])
+def test_a_snapshot_that_does_not_fit_is_fetched_about_once_a_minute_until_it_does(seed, remedy):
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        office, kiosk = world.spawn(2, config=CONFIG)
+        kiosk.machine.disk.capacity = VOLUME_BYTES
+        world.run_for(5)
+        written = {}
+
+        def write(batches):
+            for _ in range(batches):
+                batch = {f"{len(written) + number:03}": Scan(rng.randbytes(5000)) for number in range(8)}
+                scans_of(office).update(batch)
+                written.update(batch)
+                world.run_for(rng.uniform(0, 0.1))
+
+        write(30)
+        world.run_for(20)
+        with world.partition([office], [kiosk]):
+            write(10)
+            world.run_for(60)
+        world.run_for(rng.uniform(30, 90))
+
+        traffic = inside.dialer(office.node).traffic
+        sent = traffic.sent
+        world.run_for(300)
+        assert traffic.sent - sent < 7 * len(written) * 5000
+        assert len(scans_of(kiosk)) < len(written)
+
+        if remedy == "deletes":
+            doomed = sorted(written)[5:]
+            delete(world, office, doomed)
+            written = {id: scan for id, scan in written.items() if id not in doomed}
+        else:
+            kiosk.machine.disk.capacity *= 10
+        world.run_until(lambda: len(scans_of(kiosk)) == len(written), within=120)
+        assert dict(scans_of(kiosk).items()) == written
+
+
 def test_a_base_whose_commit_fails_leaves_the_description_of_the_old_one(monkeypatch):
     """The size decides when the next compaction is due, and how much it may write."""
     with World(seed=1) as world:

@@ -50,6 +50,7 @@ from mesh.transport.identity import NodeId, Origin
 from mesh.transport.spool import Spools
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction is running, or the base is not on disk yet
+FULL_PAUSE_NS = 60 * SECOND  # after a snapshot has not fitted the volume; each attempt costs traffic, and blocks writes
 Grown: TypeAlias = Mapping[Origin, Head]  # the logs in which a snapshot is ahead of this node, with their heads there
 
 
@@ -212,10 +213,12 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
             if (yield from _refuses(state, peer, beyond)):
                 return
             is_admitted = True  # a writer with an open log accepted it
-    if made is None:
+    if must_free_space and not (made and made.needs_free_space):  # its commit would wait behind those that do not fit
+        if made is not None:
+            yield from base.drop(state, made)
+        yield from _wait_for_free_space(state)
         return
-    if must_free_space and not made.needs_free_space:  # its commit would wait behind those that do not fit
-        yield from base.drop(state, made)
+    if made is None:
         return
     grown: Grown | None = None
     try:
@@ -243,6 +246,14 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
 def _may_free_the_volume(state: SpaceState) -> bool:
     """Whether a join may begin although commits wait for a full volume. Only its deletes may ever make them fit."""
     return state.host.journal.is_full and not state.base.lock.is_held
+
+
+def _wait_for_free_space(state: SpaceState) -> Actions:
+    """Delay the next fetch, which would bring the same snapshot. The wait ends, since a later one may have deletes."""
+    for _ in range(FULL_PAUSE_NS // AGAIN_NS):
+        if state.may_replace_base:
+            return
+        yield Pause(AGAIN_NS)
 
 
 def _shared_with(state: SpaceState, snapshot: Snapshot) -> dict[Origin, int]:
