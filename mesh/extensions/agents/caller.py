@@ -340,11 +340,9 @@ class Caller:
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
         usable = (not tries.asked and self._subset(selector)) or self.usable(selector)
-        untried = usable
         step_try = tries.step_try if selector.conversation is None else None
         if step_try is not None and step_try.declined_by:
-            untried = [offer for offer in usable if _handler(offer) not in step_try.declined_by]
-            usable = untried or usable
+            usable = [offer for offer in usable if _handler(offer) not in step_try.declined_by] or usable
         left = {key: each for each in usable if (key := key_of(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
@@ -366,11 +364,21 @@ class Caller:
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
             key = self.balancer.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
-        if step_try is not None and len(untried) > 1:
+        if step_try is not None and self._has_untried(selector, step_try, besides=left[key]):
             step_try.replaceable.add(_handler(left[key]))
         if tries.assignment is not None:
             tries.assignment.assign(left[key])
         return left[key]
+
+    def _has_untried(self, selector: Selector, step_try: CurrentTry, besides: Offer) -> bool:
+        """Return whether another provider has not raised ``Fatal``. It may be restarting, or not ready yet."""
+        return any(
+            _handler(offer) != _handler(besides)
+            and _handler(offer) not in step_try.declined_by
+            and selector.match(offer) is not None
+            and may_call(self._own(selector), offer[1])
+            for offer in self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        )
 
     def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:
         """Return the providers that keep failing, and are not due for a trial."""

@@ -1,7 +1,7 @@
 """`retry_for` and `RetryAfter`: a step outlasts an outage, and a restart changes neither period nor pause."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, date, datetime, timedelta
 from email.utils import format_datetime
 
@@ -153,6 +153,46 @@ def test_a_period_outlasts_fatal_errors_until_each_provider_was_asked(count, las
         assert world.run(task.refresh()).state == ("completed" if last_accepts else "failed")
     assert set(asked) == set(range(count))
     assert len(asked) == max(3, count)
+
+
+@pytest.mark.parametrize("obstacle", ["warms up", "is not ready", "is cut off"])
+def test_a_period_outlasts_fatal_errors_while_another_provider_cannot_be_asked(obstacle):
+    def hotel(has_key):
+        agent = Agent("hotel")
+
+        @agent.capability("room")
+        async def room() -> None:
+            if not has_key:
+                raise Fatal("wrong API key")
+
+        return agent
+
+    async def warm_up() -> None:
+        await asyncio.sleep(40)
+
+    async def is_ready() -> bool:
+        return world.now > 40
+
+    async def trip(ctx: TaskContext) -> None:
+        await ctx.options(retry_for=600).step("room", desk.node.call, "room")
+
+    with World(seed=1, skip_idle=True) as world:
+        desk, broken, healthy = world.spawn(3)
+        late = hotel(has_key=True)
+        if obstacle == "warms up":
+            late.warmup(warm_up)
+        if obstacle == "is not ready":
+            late.ready(is_ready)
+        healthy.node.add(late)
+        broken.node.add(hotel(has_key=False))
+        desk.node.add(Agent("desk")).task("trip")(trip)
+        world.run_for(2)
+        with world.partition([desk, broken], [healthy]) if obstacle == "is cut off" else nullcontext():
+            world.run_for(15)
+            task = world.run(desk.node.submit("trip"))
+            world.run_for(20)
+        world.run_for(100)
+        assert world.run(task.refresh()).state == "completed"
 
 
 def test_other_errors_of_a_capability_keep_the_period():
