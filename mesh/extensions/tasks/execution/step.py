@@ -342,8 +342,9 @@ class Step:
         if not operation.is_once or operation.parent is not None or operation.is_cleanup:
             return False
         if self._attempt.status.request.do != "cancel":
-            # The next owner makes the call. Here it would become uncertain at the end of the grace period.
-            return self._attempt.own.is_leaving and not self._attempt.is_ending
+            # It would become uncertain when the grace period ends. Until then it waits, as there may be no next owner.
+            is_grace_ending = asyncio.get_running_loop().time() >= self._attempt.own.hand_over_at
+            return is_grace_ending and not self._attempt.is_ending
         return not operation.handles_error and all(site is not None and site.is_ordinary_work() for site in self._sites)
 
     async def _withdraw(self) -> None:

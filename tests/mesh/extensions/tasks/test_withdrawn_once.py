@@ -21,8 +21,8 @@ def nap(ctx, name, seconds=0.0):
     return ctx.step(name, asyncio.sleep, seconds)
 
 
-def cancel_at_a_busy_bank(function, *, stops=False):
-    """Return what the bank has booked, and the status. The bank is busy until 4 s after the cancel.
+def cancel_at_a_busy_bank(function, *, stops=False, busy_s=4):
+    """Return what the bank has booked, and the status. The bank is busy until ``busy_s`` after the cancel.
 
     With ``stops``, the task's node stops and restarts in place of the cancel.
     """
@@ -33,7 +33,7 @@ def cancel_at_a_busy_bank(function, *, stops=False):
     @bank.capability("book", max_concurrency=1)
     async def enter(what: str) -> None:
         ledger.append(what)
-        await asyncio.sleep(6 if what == "audit" else 0)
+        await asyncio.sleep(2 + busy_s if what == "audit" else 0)
 
     @broker.capability("relay")
     async def relay() -> None:
@@ -397,8 +397,10 @@ def test_a_finally_block_around_the_definition_keeps_no_charge():
 
 
 @pytest.mark.parametrize("function", [first_call, plain_function, in_nested_branches, in_finally, in_a_handler])
-def test_a_stop_hands_a_refused_call_to_the_next_owner(function):
-    ledger, status = cancel_at_a_busy_bank(function, stops=True)
+@pytest.mark.parametrize("busy_s", [4, 9, 10, 15])
+def test_a_stop_makes_a_refused_call_or_hands_it_to_the_next_owner(function, busy_s):
+    """The grace period is 10 s."""
+    ledger, status = cancel_at_a_busy_bank(function, stops=True, busy_s=busy_s)
     assert (len(ledger), status.state) == (1, "completed")
 
 
@@ -407,5 +409,5 @@ def test_a_call_that_was_handed_over_does_not_count_as_skipped_by_an_equal_one()
         for name in ("first", "second"):
             await ctx.once(name, shop.node.call, "book", "instalment")
 
-    ledger, status = cancel_at_a_busy_bank(two_instalments, stops=True)
+    ledger, status = cancel_at_a_busy_bank(two_instalments, stops=True, busy_s=15)
     assert (ledger, status.state) == (["instalment", "instalment"], "completed")
