@@ -150,6 +150,16 @@ class _Attempts:
             if self.assignment is not None:
                 self.assignment.on_rate_limit(pause_s)
 
+    async def pause(self, seconds: float) -> None:
+        """Wait before the next round. If a stop interrupts this, the step can tell that the function has not run."""
+        if self.step_try is not None:
+            self.step_try.on_provider_wait(seconds)
+            self.step_try.is_refused = not self.repeated
+        await asyncio.sleep(seconds)
+        if self.step_try is not None:
+            self.step_try.is_refused = False
+        self.waited_s += seconds
+
     def allow_withdrawal(self) -> None:
         """Let the step end this call by raising an error, unless the function may have run."""
         if self.step_try is not None and self.step_try.on_all_refused is not None and not self.repeated:
@@ -270,10 +280,7 @@ class Caller:
         while tries.full and (left_s := self._wait_left_s(tries)) > 0:
             tries.rounds += 1
             pause_s = self.pause_after(tries.rounds)
-            if tries.step_try is not None:
-                tries.step_try.on_provider_wait(min(pause_s, left_s))
-            await asyncio.sleep(min(pause_s, left_s))
-            tries.waited_s += min(pause_s, left_s)
+            await tries.pause(min(pause_s, left_s))
             tries.allow_withdrawal()
             # The answer that has freed a slot may have shown that the rest of the time is too short.
             if self._wait_left_s(tries) < -LAST_ROUND_S:

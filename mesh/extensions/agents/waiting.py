@@ -39,6 +39,7 @@ class CurrentTry:
     replaceable: set[tuple[object, str]] = field(default_factory=set)  # asked in this try, beside untried ones
     # Called before each request and after each pause of a call that has run nowhere. It may raise, to end that call.
     on_all_refused: Callable[[], None] | None = None
+    is_refused: bool = False  # such a call is in its pause, or was cancelled there
     renewed: float | None = None  # when the timeout last began again
     has_waited_in_vain: bool = False
 

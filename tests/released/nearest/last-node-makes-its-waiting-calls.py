@@ -13,7 +13,7 @@ charged = []
 
 @agent.capability("charge", max_concurrency=1)
 async def charge(number: int) -> None:
-    await asyncio.sleep(1)
+    await asyncio.sleep(9 if number == 0 else 0)  # until shortly before the grace period ends
     charged.append(number)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from math import inf
 from random import Random
 from typing import Any
 
@@ -53,7 +52,6 @@ class Ownership:
         self.epoch = 0
         self.has_slot = True
         self.is_leaving = False  # the task moves at its next safe point
-        self.hand_over_at = inf  # the loop time from which a ``once`` that all agents refuse is left to the next owner
         self.must_stop = False  # the task moves at once
         self.threads: dict[object, asyncio.Future[Any]] = {}  # that still run, by the ``name`` of ``hold_slot``
         self.once_results: list[StepCompleted] = []  # those that a majority may lack

@@ -79,7 +79,7 @@ def node_method(function: Callable[..., Any]) -> str:
 
 
 class _Withdrawn(Exception):
-    """Ends the call of a ``once`` that no provider has accepted, at a cancel or a move. The task never sees it."""
+    """Ends the call of a ``once`` that no provider has accepted, after a cancel. The task's function never sees it."""
 
 
 class Step:
@@ -114,7 +114,7 @@ class Step:
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
         self._declined_by: frozenset[tuple[object, str]] = frozenset()  # see ``CurrentTry``
-        self._replaceable: set[tuple[object, str]] = set()  # likewise, of its last try
+        self._last_try: CurrentTry | None = None
         self._note = ""  # for ``Uncertain``
         self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
         self._began_ms = 0  # start time of its last try
@@ -217,7 +217,8 @@ class Step:
             restarts_period = is_excused(error, failed, attempt.retries)
             elapsed_s = 0.0 if restarts_period else loop.time() - began
             # So may one that has not been asked yet.
-            final_tries = fatal_tries if self._replaceable.isdisjoint(_failed_handlers(error)) else 0
+            assert self._last_try is not None
+            final_tries = fatal_tries if self._last_try.replaceable.isdisjoint(_failed_handlers(error)) else 0
             pause_s = self._policy.pause_s(
                 error, failed, attempt.retries, elapsed_s, attempt.own.rng, fatal_tries=final_tries
             )
@@ -329,6 +330,10 @@ class Step:
         try:
             await self._try()
         except asyncio.CancelledError:
+            if self._can_be_handed_over():
+                attempt.end.unsure.discard(self._name)
+                attempt.journal.write(Cleared(self._name, "start"))
+                raise
             text = "the `once` %.200r of the task %s was interrupted, and may have had its effect"
             log.warning(text, self._name, attempt.status.id)
             raise
@@ -336,15 +341,20 @@ class Step:
             await self._withdraw()
         return await self._record()
 
+    def _can_be_handed_over(self) -> bool:
+        """Return whether a stop has interrupted this ``once`` while all providers were refusing its call."""
+        attempt = self._attempt
+        is_stopping = attempt.why == "moved" and attempt.own.is_leaving and attempt.status.request.do != "cancel"
+        is_refused = bool(self._sites) and self._last_try is not None and self._last_try.is_refused
+        return is_stopping and is_refused and self._operation.parent is None and not self._operation.is_cleanup
+
     def should_withdraw(self) -> bool:
         """Return whether this ``once``, all of whose requests were refused, has to end now."""
         operation = self._operation
         if not operation.is_once or operation.parent is not None or operation.is_cleanup:
             return False
         if self._attempt.status.request.do != "cancel":
-            # It would become uncertain when the grace period ends. Until then it waits, as there may be no next owner.
-            is_grace_ending = asyncio.get_running_loop().time() >= self._attempt.own.hand_over_at
-            return is_grace_ending and not self._attempt.is_ending
+            return False
         return not operation.handles_error and all(site is not None and site.is_ordinary_work() for site in self._sites)
 
     async def _withdraw(self) -> None:
@@ -358,10 +368,6 @@ class Step:
         await attempt.write(operation, Cleared(self._name, "start"))
         # The interruption has waited until now, since a clean-up that makes this call would have found it uncertain.
         operation.has_run_once = False
-        if attempt.status.request.do != "cancel":
-            # The task moves as soon as its other branches wait too.
-            operation.was_paused = True
-            await attempt.wait(operation, lambda: False)
         await attempt.cleanup.stop_for_cancel(operation)
 
     async def _commit_start(self) -> None:
@@ -400,7 +406,8 @@ class Step:
         operation.is_cut_short = False
         operation.is_trying = True
         step_token = STEP.set(operation)
-        try_token = CURRENT_TRY.set(self._new_try())
+        self._last_try = self._new_try()
+        try_token = CURRENT_TRY.set(self._last_try)
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -441,7 +448,6 @@ class Step:
         operation = self._operation
         # Asyncio tasks that the step starts inherit its try. They must not keep the attempt in memory.
         attempt = weakref.ref(self._attempt)
-        self._replaceable = set()
         return CurrentTry(
             began=operation.try_began,
             timeout_s=self._policy.timeout_s or inf,
@@ -450,7 +456,6 @@ class Step:
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
             declined_by=self._declined_by,
-            replaceable=self._replaceable,
             on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._sites else None,
         )
 

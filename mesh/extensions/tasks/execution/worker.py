@@ -16,7 +16,6 @@ from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.core.metrics import EMPTY, Fill
 from mesh.core.node import CoreNode
-from mesh.extensions.agents.caller import WAIT_MAX_S
 from mesh.extensions.agents.runner import Runner
 from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.records.wire import Header, decode_row
@@ -42,7 +41,6 @@ ANSWER_S = 1.0  # how long a coordinator may take to confirm that message
 JUST_DOWN_S = 1.0  # the runs have already reacted to a member that has been down for longer
 OFFER_S = 0.05  # an offer comes within this time (guess: a round trip through the mesh)
 SETTLE_S = 0.02  # changes of members often come together
-HAND_OVER_S = 1.5 * WAIT_MAX_S  # a call that all agents refuse asks again within this time, and can then be withdrawn
 RELEASE_S = 2.0  # a node that stops waits this long for the next of its releases to be written
 LATE_WRITE_S = 30.0  # the node has just reached the keepers, since it has learned of the new owner from them
 
@@ -323,9 +321,7 @@ class Worker:
     async def stop(self, grace_s: float) -> None:
         """Take no more tasks. Give running steps ``grace_s`` to finish, and release or park all tasks."""
         self._is_stopping = True
-        hand_over_at = asyncio.get_running_loop().time() + grace_s - HAND_OVER_S
         for run in [*self.runs.values()]:
-            run.own.hand_over_at = hand_over_at
             run.stop()
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
