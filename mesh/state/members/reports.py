@@ -9,7 +9,7 @@ carries its sender's own report, so two members exchange one pair of messages pe
 
 While no compaction results, the pause doubles up to ``durable_slow_s``. No request is sent while the last report of an
 absent member allows no compaction, until the logs are too long to wait for that member. From then on, a member
-that is online but stores nothing new, as with a full disk, is stalled: for compaction it counts as absent.
+that is online but stores nothing new from others, as with a full disk, is stalled: for compaction it counts as absent.
 
 Around a read-only hub, absent members are awaited for longer (``backlogs.py``).
 """
@@ -71,10 +71,18 @@ class Reports:
         for entry in report.entries:
             slot = Slot(entry.stream, Origin(entry.origin))
             if self._log_of(slot) is not None:  # so a peer cannot fill the memory with invented logs
-                if entry.seq and not self.has(peer, slot, entry.seq):
+                if entry.seq and not self.has(peer, slot, entry.seq) and self._shows_progress(peer, slot):
                     self._forget_stall(peer, entry.stream)
                 known[slot] = Head(entry.seq, entry.head)
                 self._heard[peer, entry.stream] = now
+
+    def _shows_progress(self, peer: NodeId, slot: Slot) -> bool:
+        """Whether new frames in ``slot`` end a stall. A full disk may still have room for its own small writes."""
+        poll = self._polls.get(slot.stream)
+        if slot.origin.node != peer or poll is None:
+            return True
+        others = (log for log in poll.replica.logs.values() if log.slot.origin.node != peer)
+        return all(self.has(peer, log.slot, log.saved.seq) for log in others if log.saved.seq > log.floor.seq)
 
     def store(self, peer: NodeId, replica: Replica) -> None:
         """Keep the last report of ``peer`` for the time when it is offline, if this node keeps frames for it."""

@@ -319,6 +319,36 @@ def test_a_snapshot_that_does_not_fit_is_fetched_about_once_a_minute_until_it_do
         assert dict(scans_of(kiosk).items()) == written
 
 
+@pytest.mark.usefixtures("small_blocks")
+@pytest.mark.parametrize("seed", SEEDS[:17])
+def test_a_member_that_can_store_only_its_own_writes_gets_the_deletes_that_make_a_space_fit(seed):
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        office, kiosk = world.spawn(2, config=CONFIG)
+        kiosk.machine.disk.capacity = VOLUME_BYTES
+        written = loaded(world, office, rng, count=rng.randint(10, 100))
+        kiosk.stop()
+        written |= loaded(world, office, rng, count=700)
+        world.run_for(60)
+        kiosk.restart()
+        world.run_for(10)
+        assert len(scans_of(kiosk)) < len(written)
+        kept = dict(rng.sample(sorted(written.items()), 10))
+        delete(world, office, sorted(written.keys() - kept.keys()))
+
+        acknowledged = set()
+        pause_s = rng.uniform(1, 5)
+        for beat in range(round(120 / pause_s)):
+            with suppress(MeshError):
+                kiosk.node.map("beats")[str(beat)] = True
+                world.run_in(kiosk, kiosk.node.space().flush())
+                acknowledged.add(str(beat))
+            world.run_for(pause_s)
+        assert dict(scans_of(kiosk).items()) == kept
+        assert acknowledged
+        assert acknowledged <= set(office.node.map("beats"))
+
+
 def test_a_base_whose_commit_fails_leaves_the_description_of_the_old_one(monkeypatch):
     """The size decides when the next compaction is due, and how much it may write."""
     with World(seed=1) as world:
