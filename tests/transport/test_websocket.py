@@ -234,6 +234,8 @@ async def test_a_stranger_cannot_fill_memory_before_its_handshake(net: Net) -> N
     dialled = await net.dial(listener.addresses[0])
     assert isinstance(dialled, End)
     accepted = await asyncio.wait_for(net.accepted.get(), WAIT_S)
+    # Otherwise the sender's own kernel takes up to 4 MiB of the backlog.
+    inside.transport(dialled.conduit).get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
     for _ in range(8):
         dialled.conduit.send(bytes(MESSAGE_BYTES_MAX))
     await asyncio.wait_for(_stalled(dialled), WAIT_S)
