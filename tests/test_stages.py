@@ -118,6 +118,13 @@ def test_a_stage_fails_at_the_time_limit(checkout):
     assert "failed at the limit" in checkout.full("first").stdout
 
 
+def test_the_simulation_of_a_thousand_nodes_has_a_longer_limit(checkout):
+    (checkout.root / ".ci/stage").write_text(STAGE.replace("first", "soak-thousand"))
+    checkout.define("soak-thousand", "sleep 1000")
+    checkout.environment["GOSSAMER_STAGE_SECONDS"] = "1"
+    assert "failed at the limit of 4 s" in checkout.full("soak-thousand").stdout
+
+
 def test_an_unknown_name_runs_nothing(checkout):
     assert checkout.full("first", "thrid").returncode == 2
     assert checkout.status() == (1, ["not run"] * 3)
