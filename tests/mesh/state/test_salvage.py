@@ -333,7 +333,7 @@ class History:
 
 LOSES_A_WITNESSED_EDIT = pytest.mark.xfail(
     strict=True,
-    reason="after an inexact repair, which is reported, the members agree on a counter or list that lacks an edit of one",
+    reason="after an inexact repair, which is reported, the members agree on a counter or list that lacks an edit",
 )
 
 
