@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Gene
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
-from itertools import count
+from itertools import chain, count
 from math import inf
 from typing import Any, Generic, Protocol
 
@@ -379,12 +379,13 @@ class Caller:
 
     def _has_untried(self, selector: Selector, step_try: CurrentTry, besides: Offer) -> bool:
         """Return whether another provider has not raised ``Fatal``. It may be restarting, or not ready yet."""
+        wanted = selector.namespace, selector.capability, selector.agent
         return any(
             _handler(offer) != _handler(besides)
             and _handler(offer) not in step_try.declined_by
             and selector.match(offer) is not None
             and may_call(self._own(selector), offer[1])
-            for offer in self._directory.offers(selector.namespace, selector.capability, selector.agent)
+            for offer in chain(self._directory.offers(*wanted), self._directory.withdrawn_offers(*wanted))
         )
 
     def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:

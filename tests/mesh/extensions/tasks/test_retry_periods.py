@@ -155,18 +155,19 @@ def test_a_period_outlasts_fatal_errors_until_each_provider_was_asked(count, las
     assert len(asked) == max(3, count)
 
 
+def hotel(has_key):
+    agent = Agent("hotel")
+
+    @agent.capability("room")
+    async def room() -> None:
+        if not has_key:
+            raise Fatal("wrong API key")
+
+    return agent
+
+
 @pytest.mark.parametrize("obstacle", ["warms up", "is not ready", "is cut off"])
 def test_a_period_outlasts_fatal_errors_while_another_provider_cannot_be_asked(obstacle):
-    def hotel(has_key):
-        agent = Agent("hotel")
-
-        @agent.capability("room")
-        async def room() -> None:
-            if not has_key:
-                raise Fatal("wrong API key")
-
-        return agent
-
     async def warm_up() -> None:
         await asyncio.sleep(40)
 
@@ -193,6 +194,39 @@ def test_a_period_outlasts_fatal_errors_while_another_provider_cannot_be_asked(o
             world.run_for(20)
         world.run_for(100)
         assert world.run(task.refresh()).state == "completed"
+
+
+@pytest.mark.parametrize("selector", [{}, {"agent": "hotel"}], ids=["by capability", "by agent"])
+@pytest.mark.parametrize(
+    ("has_disk", "returns", "state", "ends_within"),
+    [
+        (True, "with its key", "completed", 120),
+        (True, "without its key", "failed", 240),
+        (True, None, "failed", 720),
+        (False, None, "failed", 20),
+    ],
+)
+def test_a_period_outlasts_fatal_errors_while_another_provider_restarts(
+    selector, has_disk, returns, state, ends_within
+):
+    async def trip(ctx: TaskContext) -> None:
+        await ctx.options(retry_for=86_400).step("room", desk.node.call, "room", **selector)
+
+    with World(seed=1, skip_idle=True) as world:
+        desk, broken = world.spawn(2)
+        (other,) = world.spawn(1) if has_disk else world.spawn(1, data=None)
+        other.node.add(hotel(has_key=True))
+        broken.node.add(hotel(has_key=False))
+        desk.node.add(Agent("desk")).task("trip")(trip)
+        world.run_for(2)
+        other.stop()
+        task = world.run(desk.node.submit("trip"))
+        if returns:
+            world.run_for(30)
+            other.restart()
+            other.node.add(hotel(has_key=returns == "with its key"))
+        world.run_for(ends_within)
+        assert world.run(task.refresh()).state == state
 
 
 def test_other_errors_of_a_capability_keep_the_period():
