@@ -33,6 +33,7 @@ KEEP_S, MAX_CONCURRENCY = DAY, 8
 FIRST_SEED = 316  # of the programs; the first twelve, which the quick test runs, take about 2 s at most
 GATE = "q0"  # a question that stays open until all faults are over
 NO_RUN = ""  # of a question whose task may be parked, so that no run asks it again
+LEFT_BEHIND = "stay on its disk until it starts again"  # in the warning of a node that stops
 CALLS_MAX = 16  # of the driver, at once
 POLL_S, AGAIN_S = 0.05, 0.5
 
@@ -276,15 +277,35 @@ class Driver:
             yield
             self.group.heal()
 
-    def scale_down(self, count: int) -> None:
-        """SIGTERM at once to all hosts but ``count``. They do not return."""
+    def scale_down(self, count: int, restarts_max: int = 0) -> None:
+        """SIGTERM at once to all hosts but ``count``.
+
+        A hand-over has a deadline, which a slow machine can miss. A host that warns of that is started and stopped
+        again, as the manual says. The others do not return, so whatever they left behind in silence is lost.
+        """
         leaving = self.rng.sample(self.hosts, len(self.hosts) - count)
         with self._outage("Stop", leaving):
-            for host in leaving:
-                host.signal(signal.SIGTERM)
-            assert self.until(lambda: all(each.process.poll() is not None for each in leaving))
-            assert [each.process.returncode for each in leaving] == [0] * len(leaving)
-            self.hosts = [each for each in self.hosts if each not in leaving]
+            unfinished = self._stop(leaving)
+            for _ in range(restarts_max):
+                if unfinished:
+                    self.hosts += unfinished
+                    self._start(unfinished)
+                    self.until_calm()
+                    unfinished = self._stop(unfinished)
+            assert not unfinished, f"{[each.name for each in unfinished]} did not hand everything over"
+
+    def _stop(self, hosts: Sequence[Host]) -> list[Host]:
+        """Returns those that warn of something that stays on their disks."""
+        warnings_before = {host: self._log(host).count(LEFT_BEHIND) for host in hosts}
+        for host in hosts:
+            host.signal(signal.SIGTERM)
+        assert self.until(lambda: all(each.process.poll() is not None for each in hosts))
+        assert [each.process.returncode for each in hosts] == [0] * len(hosts)
+        self.hosts = [each for each in self.hosts if each not in hosts]
+        return [host for host in hosts if self._log(host).count(LEFT_BEHIND) > warnings_before[host]]
+
+    def _log(self, host: Host) -> str:
+        return (self.group.folder / f"{host.name}.err").read_text(errors="replace")
 
     # -- the verdict -------------------------------------------------------------------------------------------------
 
@@ -318,7 +339,7 @@ class Driver:
 
     def _tracebacks(self) -> Iterator[Violation]:
         for host in self.group.hosts:
-            log = (self.group.folder / f"{host.name}.err").read_text(errors="replace")
+            log = self._log(host)
             for name, text in re.findall(r"^Traceback.*\n(?: .*\n)+(?:\w+\.)*(\w+)(.*)", log, re.MULTILINE):
                 if name not in (*ERRORS, "UnfitValue"):  # some steps return what cannot be stored
                     yield Violation("no internal error", f"{host.name} logged {name}{text}")

@@ -54,7 +54,8 @@ def endure(lan: Lan, tasks: int, faults: tuple[tuple[str, float], ...]) -> None:
         driver.submit(tasks - driver.submitted)
         driver.until_submitted()
         driver.run_for(5.0)
-        driver.scale_down(2)
+        # The hand-over takes about a minute of CPU time, and all nodes may share one core.
+        driver.scale_down(2, restarts_max=4)
         found = driver.finish()
     assert not found, report(found)
 
