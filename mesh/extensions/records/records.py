@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -85,6 +85,8 @@ PLACED_MS = 4000  # a client waits longer than this for a silent member before i
 AGAIN_S = 0.01
 AGAIN_MAX_S = 0.5
 SUCCESSORS_AGAIN_S = 10.0
+ASKED_AT_ONCE = 16  # members, for their successors; most requests in a large mesh need a new link
+STAGGER_S = 0.01  # for each member that is still to be asked; a guess at the time that this takes
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,17 +307,40 @@ class Records:
         When members stop one after the other, only the last one has the records. Those that start before it would
         otherwise take every id for unused.
         """
-        successors: list[bytes] = []
+        if self._has_voucher(answers):
+            return []
+        successors = dict.fromkeys(member for named in self._successors_in(answers) for member in named)
+        return [member for member in successors if not self.members.is_present(member)]
+
+    def _has_voucher(self, answers: Answers) -> bool:
+        """Whether a member has not stopped before others, or has met them since. The records are then in reach."""
+        return not all(self._successors_in(answers))
+
+    def _successors_in(self, answers: Answers) -> Iterator[tuple[bytes, ...]]:
         for member, answer in answers.items():
             peer = self.members.peer(member)
             # A member without a disk, or with an unused one, knows nothing of earlier stops.
-            if peer is None or not peer.is_keeper or answer.successors is None:
-                continue
-            # This member has not stopped before others, or has met them since. So the records are in reach.
-            if not answer.successors:
-                return []
-            successors += answer.successors
-        return [member for member in dict.fromkeys(successors) if not self.members.is_present(member)]
+            if peer is not None and peer.is_keeper and answer.successors is not None:
+                yield answer.successors
+
+    async def _ask_for_successors(self) -> Answers:
+        """Ask the keepers that are present, the linked ones first, until one vouches or all were asked.
+
+        Each keeper does this once. If each asked all others, the traffic would grow with the square of their number.
+        """
+        members = self.members
+        keepers = list(filter(members.is_keeper, members.present()))
+        keepers.sort(key=lambda member: member != members.me and not self._context.is_linked(NodeId(member)))
+        answers = await self._client.poll(keepers[:ASKED_AT_ONCE], FIND_NOTHING)
+        unasked = keepers[ASKED_AT_ONCE:]
+        if unasked and not self._has_voucher(answers):
+            # In a new mesh, many get their first records at once. Those that finish early vouch for the others.
+            await asyncio.sleep(self._rng.uniform(0, STAGGER_S * len(unasked)))
+            self._rng.shuffle(unasked)
+        while unasked and not self._has_voucher(answers):
+            answers |= await self._client.poll(unasked[:ASKED_AT_ONCE], FIND_NOTHING)
+            del unasked[:ASKED_AT_ONCE]
+        return answers
 
     async def _wait_for_successors(self) -> None:
         """Forget this node's successors once the members that are present lack nothing that it has handed over.
@@ -331,7 +356,7 @@ class Records:
             await self._has_record.wait()
         with suppress(Closed):
             while store.successors or keeper.is_newcomer:
-                answers = await self._client.poll(filter(members.is_keeper, members.present()), FIND_NOTHING)
+                answers = await self._ask_for_successors()
                 # The list may be that of the current stop by now, which the next start needs.
                 if members.is_stopping(members.me):
                     return
