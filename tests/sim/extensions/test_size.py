@@ -11,7 +11,17 @@ import pytest
 from gossamer.bench import size as bench
 from mesh import Agent, Node
 from mesh.core.config import NodeConfig
-from sim.extensions.tasks.scenarios.size import check_halves, check_mass_failure, idle_cost, is_one_mesh, living
+from sim.extensions.tasks.scenarios.size import (
+    check_calm,
+    check_halves,
+    check_mass_failure,
+    cost_of,
+    idle_cost,
+    is_one_mesh,
+    living,
+    settle,
+    worker,
+)
 from sim.scenario import find
 from sim.world import World
 from tests.mesh.messaging.test_routes import FEW_LINKS
@@ -89,6 +99,18 @@ def test_of_many_providers_a_node_calls_few_unless_it_needs_more() -> None:
             world.run_in(each, add(each.node))
         world.run_for(2.0)
         world.run_in(each, call(each.node))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(2))
+def test_the_first_tasks_of_a_mesh_cost_little_more_if_it_is_larger(seed: int) -> None:
+    def frames_per_task(nodes: int) -> float:
+        with World(seed) as world:
+            world.spawn(nodes, program=worker)
+            settle(world)
+            return cost_of(world, lambda: check_calm(world, calls=0, tasks=nodes // 2)).frames / (nodes // 2)
+
+    assert frames_per_task(150) < 2 * frames_per_task(50)
 
 
 def test_the_bench_draws_what_it_has_counted(tmp_path: Path) -> None:

@@ -140,6 +140,31 @@ def test_a_newcomer_does_not_take_a_key_for_new(world: World, data: dict) -> Non
     assert shop.ran == {"step 0": 1}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_many_newcomers_with_records_do_not_take_a_key_for_new(seed: int) -> None:
+    """Only one member knows that a record is missing, and by its name it is the last to be asked."""
+    shop = Shop()
+    with World(seed) as world:
+        a, b = start(world, 2, shop)
+        waiting_order(world, a)
+        a.stop()
+        world.run(submit(world, b, key="paid").result())
+        b.stop()
+        others = world.spawn(40, names=[f"member{number}" for number in range(40)], secret=SECRET)
+        world.run_for(3.0)
+        a.restart()
+        world.run_for(5.0)
+        for other in others:
+            world.start_in(other, other.node.submit("a task without a worker"))
+        world.run_for(5.0)
+        repeated = submit(world, others[-1], key="paid")
+        world.run_for(10.0)
+        assert shop.ran["pay"] == 1
+        b.restart()
+        assert (world.run(repeated.result(), 30.0), shop.ran["pay"]) == ("pay", 1)
+
+
 def test_a_node_that_is_alone_knows_the_error_of_its_clock(world: World) -> None:
     def define(agent: Agent) -> None:
         @agent.task("wait")
