@@ -125,7 +125,7 @@ class Visit:
 
 
 @pytest.mark.parametrize("zone", [None, UTC])
-def test_the_times_of_a_column_have_one_form(tmp_path, zone):
+def test_the_times_of_a_column_have_one_form_that_pandas_reads(tmp_path, zone):
     moments = [datetime(2027, 1, 4, 9, 30, 0, fraction, zone) for fraction in (0, 250)]
     statement = "SELECT at, clock, whole, text FROM visits ORDER BY _id"
     with lone_node() as node:
