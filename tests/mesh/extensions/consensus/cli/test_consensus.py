@@ -77,13 +77,17 @@ def test_the_command_has_the_terminal_and_gets_ctrl_c(mesh: Nodes) -> None:
     ours, theirs = pty.openpty()
     script = "trap 'exit 4' INT; read word; sh -c \"echo got $word; exec sleep 3600\""
     words = [sys.executable, "-m", "mesh.cli", "lock", "c", "--", "sh", "-c", script]
-    opened = [(os.POSIX_SPAWN_OPEN, each, os.ttyname(theirs), os.O_RDWR, 0) for each in range(3)]
-    pid = os.posix_spawn(sys.executable, words, mesh.home, file_actions=opened, setsid=True, setsigdef=[signal.SIGINT])
+
+    def log_in() -> None:
+        os.login_tty(theirs)
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+
+    process = subprocess.Popen(words, env=mesh.home, preexec_fn=log_in)
     with os.fdopen(ours, "r+b", buffering=0) as terminal, os.fdopen(theirs, "rb"):
         terminal.write(b"tea\n")
         assert any(b"got tea" in line for line in terminal)
         terminal.write(b"\x03")
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 4
+        assert process.wait() == 4
 
 
 @pytest.mark.slow
