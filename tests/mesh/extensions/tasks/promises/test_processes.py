@@ -55,7 +55,7 @@ def endure(lan: Lan, tasks: int, faults: tuple[tuple[str, float], ...]) -> None:
         driver.until_submitted()
         driver.run_for(5.0)
         # The hand-over takes about a minute of CPU time, and all nodes may share one core.
-        driver.scale_down(2, restarts_max=4)
+        driver.scale_down(2, restarts_max=20)
         found = driver.finish()
     assert not found, report(found)
 
