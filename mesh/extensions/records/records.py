@@ -326,7 +326,7 @@ class Records:
     async def _ask_for_successors(self) -> Answers:
         """Ask the keepers that are present, the linked ones first, until one vouches or all were asked.
 
-        Each keeper does this once. If each asked all others, the traffic would grow with the square of their number.
+        Every new keeper does this. If each asked all others, the traffic would grow with the square of their number.
         """
         members = self.members
         keepers = list(filter(members.is_keeper, members.present()))
