@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import multiprocessing
 import re
 import tracemalloc
 from contextlib import suppress
@@ -28,6 +29,10 @@ OPTIONS: dict[str, Any] = {"open": True, "listen": "127.0.0.1:0", "discovery": F
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    lower_limits(monkeypatch)
+
+
+def lower_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handlers, "HANDLERS_MAX", 6)
     monkeypatch.setattr(handlers, "OF_ONE_PEER_MAX", OF_ONE_SENDER)
     monkeypatch.setattr(stream_sender, "OF_ONE_PEER_MAX", OF_ONE_SENDER)
@@ -77,7 +82,22 @@ def test_each_message_starts_in_order_or_is_reported_on_both_ends(seed: int, cap
 
 @pytest.mark.parametrize("is_local", [False, True])
 @pytest.mark.parametrize("size", [1, 500, 20_000])
-async def test_memory_stays_within_the_budget_under_a_sender_ten_times_as_fast(size: int, is_local: bool) -> None:
+def test_memory_stays_within_the_budget_under_a_sender_ten_times_as_fast(size: int, is_local: bool) -> None:
+    """In a new process, since tracemalloc also counts other threads, and global tables that other tests filled."""
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        used = pool.apply(bytes_after_a_second_flood, (size, is_local))
+    running_bytes = OF_ONE_SENDER * (10_000 + size)  # a task, and a decoded body
+    assert BUDGET // 4 < used < BUDGET + running_bytes + UPKEEP_BYTES
+
+
+def bytes_after_a_second_flood(size: int, is_local: bool) -> int:
+    """The first one imports modules, and fills the interpreter's caches."""
+    lower_limits(pytest.MonkeyPatch())
+    asyncio.run(bytes_after_a_flood(size, is_local))
+    return asyncio.run(bytes_after_a_flood(size, is_local))
+
+
+async def bytes_after_a_flood(size: int, is_local: bool) -> int:
     """On real nodes, since the simulator keeps ended tasks. One handler may end for every ten messages."""
     permits = asyncio.Semaphore(0)
 
@@ -99,8 +119,7 @@ async def test_memory_stays_within_the_budget_under_a_sender_ten_times_as_fast(s
             used, _ = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-    running_bytes = OF_ONE_SENDER * (10_000 + size)  # a task, and a decoded body
-    assert BUDGET // 4 < used < BUDGET + running_bytes + UPKEEP_BYTES
+    return used
 
 
 def test_senders_take_turns(world: World, start: Start) -> None:
