@@ -82,12 +82,14 @@ class Liar:
         assert self.link is not None
         return self.link.try_send(lane, raw if isinstance(raw, bytes) else encode(raw))
 
-    async def flood(self, messages: Iterator[bytes], lane: Lane = Lane.CONTROL, seconds: float = 0.5) -> int:
-        """Say as many as the link takes within ``seconds``; how many that were."""
+    async def flood(
+        self, messages: Iterator[bytes], lane: Lane = Lane.CONTROL, seconds: float = 0.5, count_min: int = 0
+    ) -> int:
+        """Send as many as the link takes within ``seconds``, but at least ``count_min``. Return their number."""
         assert self.link is not None
         until, count = time.monotonic() + seconds, 0
         conduit: Conduit = inside.conduit(self.link)
-        while self.is_linked and time.monotonic() < until:
+        while self.is_linked and (count < count_min or time.monotonic() < until):
             if conduit.backlog + self.link.queued(lane) > 256 << 10:
                 await asyncio.sleep(0.001)
                 continue

@@ -21,6 +21,7 @@ from tests.lan.hostile.victim import unmoved
 from tests.lan.lan import SECRET, Host, Loopback
 
 FLOODS: dict[str, Any] = {}
+MESSAGES_MIN = 4 * m.OPEN_OFFERS_MAX  # so that a slow machine also reaches the limit on open offers
 
 
 def flood(name: str) -> Any:
@@ -159,7 +160,7 @@ async def test_floods_from_a_member(shared: Loopback, env: SystemEnv, name: str)
     liar = await Liar(env, mesh).join(victim.address)
     lane = Lane.SYNC if "snapshot" in name else Lane.BROADCAST if "frames" in name else Lane.CONTROL
     async with unmoved(shared):
-        sent = await liar.flood(FLOODS[name](liar, random.Random(4), victim), lane)
+        sent = await liar.flood(FLOODS[name](liar, random.Random(4), victim), lane, count_min=MESSAGES_MIN)
         print(f"{name}: {sent} sent, {liar.bytes} bytes came back, linked: {liar.is_linked}")
         liar.vanish()
     assert sent

@@ -304,6 +304,22 @@ def test_more_spaces_than_open_offers_arrive_without_a_timeout():
         assert all(branch.node.space(name).value for name in names)
 
 
+@pytest.mark.parametrize("seed", range(2))
+def test_spaces_beyond_the_limit_on_chunks_arrive_later(seed, monkeypatch):
+    monkeypatch.setattr(block_fetches, "PEER_CHUNKS_MAX", 13)  # a space has from 4 to 13
+    with World(seed=seed) as world:
+        (office,) = world.spawn(1, config=EAGER)
+        names = [f"shop-{number}" for number in range(6)]
+        for name in names:
+            fill_registers(office.node.space(name), size=100_000, seed=f"{seed} {name}")
+        world.run_for(5.0)
+        branch = branch_of(world)
+        dropped = facts_of(branch, Dropped)
+        world.run_until(lambda: all(has_all(branch, office, name)() for name in names), within=60.0)
+        assert {fact.reason for fact in dropped} == {"snapshots_busy"}
+        assert all(branch.node.space(name).value == office.node.space(name).value for name in names)
+
+
 # -- full and failing disks --------------------------------------------------------------------------------------------
 
 
