@@ -57,6 +57,7 @@ class ControlServer:
         self._responder = Responder(process.context, start_later)  # not the node's tasks: "leave" outlasts those
         self._listener: LocalListener | None = None
         self._server: asyncio.Server | None = None  # None while the listener's connections only wait
+        self._is_stopping = False
         self._sessions: dict[Session, asyncio.Task[Any]] = {}  # each with the task that reads its connection
         self._elsewhere: Path | None = None  # where the socket really is, when the data directory cannot hold it
 
@@ -76,6 +77,7 @@ class ControlServer:
 
     async def start(self) -> None:
         """Answer commands, including those that have connected since ``listen``."""
+        self._is_stopping = False
         listener = self._listener or self.listen()
         self._server = await serve_locally(listener.socket, listener.token, self._accept, CLIENTS_MAX)
 
@@ -83,6 +85,7 @@ class ControlServer:
         """Answer no more, and remove the socket. Commands that asked the node to leave continue to wait."""
         if self._server is None or self._listener is None:
             return
+        self._is_stopping = True
         self._listener.withdraw()
         self._server.close()
         running = self._responder.running.values()
@@ -105,6 +108,9 @@ class ControlServer:
         await asyncio.gather(*readers, *requests, return_exceptions=True)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._is_stopping:  # it was accepted just before ``stop``, which found no session to end
+            writer.close()
+            return
         task = asyncio.current_task()
         assert task is not None
         session = _ServerSession(writer, self._responder.start)
