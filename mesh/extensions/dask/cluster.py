@@ -17,6 +17,7 @@ from mesh.extensions.dask.network import LOOPBACK
 from mesh.extensions.dask.protocol import Admission, Order
 from mesh.extensions.dask.recruiter import Recruiter
 from mesh.extensions.dask.scheduler import PicklingScheduler
+from mesh.extensions.dask.workers import ClusterSecurity
 from mesh.node import Node
 
 _INFO_SYNC_S = 3600  # by default, Dask sends the name and type of a cluster to its scheduler every second
@@ -47,7 +48,7 @@ class MeshCluster(SpecCluster):
         options.setdefault("keeper", False)
         options["extensions"] = [*options.get("extensions", ()), Recruiter]
         credentials = new_credentials()
-        security = Security(**credentials.security_options())
+        security = ClusterSecurity(**credentials.security_options())
         admission = Admission(credentials, settings.pack())
         archive = self._pack_sources()
 

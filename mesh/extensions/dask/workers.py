@@ -16,8 +16,10 @@ import os
 import pickle
 import shutil
 import signal
+import ssl
 import sys
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
@@ -151,6 +153,46 @@ class ReportingNanny(Nanny):
                     process.kill()
 
 
+def clearing_errors(method: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*arguments: Any, **options: Any) -> Any:
+        try:
+            return method(*arguments, **options)
+        except OSError as error:
+            if not isinstance(error, ssl.SSLError):
+                # Python has no function that clears the queue, but does so whenever it raises an ``SSLError``.
+                with suppress(ssl.SSLError):
+                    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("no-such-cipher")
+            raise
+
+    return call
+
+
+class TlsSocket(ssl.SSLSocket):
+    """Clears OpenSSL's error queue after an error of the system, such as a broken pipe.
+
+    Python leaves that error in the thread's queue (seen with OpenSSL 3.6), and raises it again for healthy sockets.
+    So a worker that ends could break the scheduler's other connections.
+    """
+
+    do_handshake = clearing_errors(ssl.SSLSocket.do_handshake)
+    read = clearing_errors(ssl.SSLSocket.read)
+    send = clearing_errors(ssl.SSLSocket.send)
+
+
+class ClusterSecurity(Security):
+    """Makes each connection a ``TlsSocket``, in workers and in the caller."""
+
+    def get_connection_args(self, role: str) -> dict[str, Any]:
+        arguments = super().get_connection_args(role)
+        arguments["ssl_context"].sslsocket_class = TlsSocket
+        return arguments
+
+    def get_listen_args(self, role: str) -> dict[str, Any]:
+        arguments = super().get_listen_args(role)
+        arguments["ssl_context"].sslsocket_class = TlsSocket
+        return arguments
+
+
 async def start_nanny(launch: Launch, folders: Folders, core: int) -> Nanny:
     return await ReportingNanny(
         launch.scheduler,
@@ -161,7 +203,7 @@ async def start_nanny(launch: Launch, folders: Folders, core: int) -> Nanny:
         host=launch.host,
         port=launch.ports,
         worker_port=launch.ports,
-        security=Security(**launch.security),
+        security=ClusterSecurity(**launch.security),
         dashboard_address="127.0.0.1:0",  # a worker serves HTTP even without a dashboard
         local_directory=str(folders.scratch),
         silence_logs=logging.ERROR,
@@ -170,7 +212,7 @@ async def start_nanny(launch: Launch, folders: Folders, core: int) -> Nanny:
 
 async def run_workers(launch: Launch, folders: Folders, ready_descriptor: int) -> None:
     # The scheduler never writes to this connection, and TCP keepalive ends it if the caller's machine fails.
-    lifeline = await connect(launch.scheduler, **Security(**launch.security).get_connection_args("worker"))
+    lifeline = await connect(launch.scheduler, **ClusterSecurity(**launch.security).get_connection_args("worker"))
     reading = asyncio.ensure_future(lifeline.read())
     reading.add_done_callback(lambda _: end(folders))
 
