@@ -128,6 +128,7 @@ class ReportingNanny(Nanny):
 
     def __init__(self, scheduler: str, record_path: Path, plugins: list[WorkerPlugin], **options: Any) -> None:
         self._record_path = record_path
+        self._instantiating = asyncio.Lock()
         record_path.unlink(missing_ok=True)  # that of a worker which has closed itself, and so has not crashed
         super().__init__(scheduler, plugins=[*plugins, RunningItems(record_path)], **options)
 
@@ -137,7 +138,10 @@ class ReportingNanny(Nanny):
             # If it was running nothing, all its items stay suspects. Otherwise it could crash forever.
             if record["running"]:
                 self.log_event(CRASH_TOPIC, record)
-        return await super().instantiate()
+        # In Dask 2024.1, the wait for a worker that has crashed at once can consume the next one's start message.
+        # That worker then counts as starting forever, and a restart hangs.
+        async with self._instantiating:
+            return await super().instantiate()
 
     async def kill(self, *arguments: Any, **options: Any) -> None:
         """End the subprocesses of the worker's items too. ``Client.restart`` calls this."""

@@ -243,6 +243,17 @@ def test_a_segfault_fails_only_its_item(ann):
     ann.wait_for_text("[h1] Fatal Python error: Segmentation fault")
 
 
+def test_a_restart_returns_after_workers_have_crashed_at_their_start(ann):
+    """The nanny polls slowly here, so each worker crashes before the nanny has seen it start."""
+    set_interval = "client.run(lambda dask_worker: setattr(dask_worker.process, '_init_msg_interval', {}), nanny=True)"
+    ann.evaluate(set_interval.format(3))
+    assert ann.evaluate("outcome(client.submit(items.square, None, pure=False).result)").startswith("KilledWorker")
+    assert ann.evaluate("run(items.square, 5)") == 25
+    ann.evaluate("client.restart()")
+    ann.evaluate(set_interval.format(0.05))
+    assert ann.evaluate("run(items.square, 7)") == 49
+
+
 def test_a_restart_ends_the_subprocesses_of_items(shared, ann):
     pid = ann.evaluate("run(lambda: items.subprocess.Popen(['sleep', '1000'], start_new_session=True).pid)")
     assert pid in processes_on(shared.first)
