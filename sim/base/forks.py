@@ -44,6 +44,12 @@ class ChildDied(SimError):
     """The process of a run ended without a result."""
 
 
+def child_died(exit_code: int) -> ChildDied:
+    """Return the error for such a process. A negative ``exit_code`` is the signal that has ended it."""
+    cause = signal.strsignal(-exit_code) if exit_code < 0 else f"exit code {exit_code}"
+    return ChildDied(f"the process of the run ended without a result: {cause}")
+
+
 def repeat_in_parent(function: Callable[..., object], *args: Hashable) -> None:
     """If this is a forked child, let its parent make this call once, so that later children inherit the effect."""
     _requested[function, args] = None
@@ -58,8 +64,7 @@ def run_forked(work: Callable[[], T], *, repeats_calls: bool = True) -> T:
     with tempfile.TemporaryFile() as answer:
         exit_code = _run_child(work, answer)
         if exit_code != 0 or not answer.tell():
-            cause = signal.strsignal(-exit_code) if exit_code < 0 else f"exit code {exit_code}"
-            raise ChildDied(f"the process of the run ended without a result: {cause}")
+            raise child_died(exit_code)
         answer.seek(0)
         result: T
         result, calls = pickle.load(answer)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import multiprocessing
 import os
 import signal
 import subprocess
@@ -27,6 +26,7 @@ from sim.base.seed import Seed
 from sim.scenario import Scenario, UnknownScenario, find
 from sim.tools.determinism import difference_to
 from sim.tools.silence import silent_hosts
+from sim.tools.worker_pool import WorkerPool
 
 BATCH = 20  # seeds per process of the pool, so that state which a run leaves in globals reaches few others
 STEP = 5  # seeds that such a process runs before it reports results
@@ -73,8 +73,12 @@ def _run_seeds(scenario: Scenario, name: str, seeds: Sequence[int], share: float
         try:
             result = scenario.apart(partial(_run_seed, scenario, seed))
         except ChildDied as error:
-            result = Result(seed, f"seed {seed}: {error}", scenario.replay(seed), "", 0.0, PROCESS_ENDED)
+            result = _without_result(scenario, seed, error)
         yield _checked(scenario, name, result) if is_checked(seed, share) else result
+
+
+def _without_result(scenario: Scenario, seed: int, error: ChildDied) -> Result:
+    return Result(seed, f"seed {seed}: {error}", scenario.replay(seed), "", 0.0, PROCESS_ENDED)
 
 
 def _run_seed(scenario: Scenario, seed: int) -> Result:
@@ -129,13 +133,28 @@ def _prepare_worker(forks: bool) -> None:
         signal.signal(signal.SIGTERM, exit_with_child)
 
 
-def _run_in_pool(work: tuple[str, Sequence[int], float]) -> list[Result]:
+def _run_in_worker(name: str, share: float, seeds: Sequence[int]) -> list[Result]:
     logging.getLogger("gossamer").addHandler(logging.NullHandler())  # hides the logs of simulated nodes
-    name, seeds, share = work
     scenario = _forked_scenarios.get(name) or find(name)
     if scenario.is_forked:
         _forked_scenarios[name] = scenario
     return list(_run_seeds(scenario, name, seeds, share))
+
+
+def _run_in_pool(
+    scenario: Scenario, name: str, seeds: Sequence[int], share: float, jobs: int, batch_size: int
+) -> Iterator[Result]:
+    batches = [seeds[at : at + batch_size] for at in range(0, len(seeds), batch_size)]
+    batches_per_worker = None if scenario.is_forked else max(1, BATCH // batch_size)
+    run = partial(_run_in_worker, name, share)
+    with WorkerPool(run, partial(_prepare_worker, scenario.is_forked), jobs, batches_per_worker) as pool:
+        for batch, answer in zip(batches, pool.map(batches), strict=True):
+            if not isinstance(answer, ChildDied):
+                yield from answer
+            elif len(batch) == 1:
+                yield _without_result(scenario, batch[0], answer)
+            else:  # find out which of these seeds ends its process
+                yield from _run_in_pool(scenario, name, batch, share, jobs=1, batch_size=1)
 
 
 def swarm(
@@ -168,12 +187,7 @@ def swarm(
     size = max(1, min(STEP, len(seeds) // (4 * jobs)))  # small swarms still use every core
     if scenario.is_forked:
         size = 1  # such a seed may take seconds, and the first failure should not wait for four more
-    batches = [(name, seeds[at : at + size], share) for at in range(0, len(seeds), size)]
-    context = multiprocessing.get_context("spawn")
-    batches_per_process = None if scenario.is_forked else max(1, BATCH // size)
-    with context.Pool(min(jobs, len(batches) or 1), _prepare_worker, [scenario.is_forked], batches_per_process) as pool:
-        for results in pool.imap(_run_in_pool, batches):
-            yield from results
+    yield from _run_in_pool(scenario, name, seeds, share, jobs, size)
 
 
 # -- on an executor ----------------------------------------------------------------------------------------------------

@@ -118,6 +118,22 @@ def test_an_interrupted_swarm_leaves_no_process_and_no_file():
     assert not [*Path("../tmp").iterdir()]
 
 
+def test_a_swarm_ends_if_its_workers_miss_sigterm():
+    """That happens by chance if the signal arrives just before a worker's wait begins."""
+    Path("test_deaf.py").write_text("""
+import signal
+from gossamer.sim import scenario
+
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+
+@scenario(isolated=True)
+def fails(world):
+    raise AssertionError
+""")
+    summary = json.loads(output_of(*SWARM, "test_deaf.py", "--seeds=1000", "--json"))
+    assert [result["seed"] for result in summary["broken"]] == [0]
+
+
 @pytest.mark.parametrize("moment", ["before", "after_in_parent"])
 def test_a_worker_that_is_stopped_during_a_fork_exits(moment):
     program = f"""

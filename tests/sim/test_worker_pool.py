@@ -1,0 +1,72 @@
+"""The pool of a swarm answers each item and leaves no process, whatever becomes of its workers."""
+
+import multiprocessing
+import os
+import signal
+import time
+from collections import Counter
+from random import Random
+
+import pytest
+
+from sim.base.forks import ChildDied
+from sim.tools import worker_pool
+from sim.tools.worker_pool import WorkerPool
+
+
+def perform(item):
+    action, number = item
+    if action == "exit":
+        os._exit(number)
+    if action == "raise":
+        raise KeyError(number)
+    if action == "wait":
+        time.sleep(1e6)
+    return number, os.getpid()
+
+
+def prepare_nothing():
+    pass
+
+
+def ignore_sigterm():
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))])
+def test_each_item_is_answered_in_order_until_the_caller_stops(seed):
+    random = Random(seed)
+    items = [(random.choice(["return", "return", "exit"]), number) for number in range(6)]
+    wanted = items[: random.randint(3, len(items))]
+    items_per_worker = random.choice([1, 2, None])
+    others = set(multiprocessing.active_children())
+
+    with WorkerPool(perform, prepare_nothing, random.randint(1, 3), items_per_worker) as pool:
+        answers = list(zip(wanted, pool.map([*items, ("wait", 0)]), strict=False))
+
+    assert set(multiprocessing.active_children()) <= others
+    assert len(answers) == len(wanted)
+    workers = Counter()
+    for (action, number), answer in answers:
+        if action == "exit":
+            assert isinstance(answer, ChildDied) and str(answer).endswith(f"exit code {number}")
+        else:
+            assert answer[0] == number
+            workers[answer[1]] += 1
+    assert all(count <= (items_per_worker or len(items)) for count in workers.values())
+
+
+def test_an_error_is_raised_after_the_earlier_results_with_the_workers_traceback():
+    with WorkerPool(perform, prepare_nothing, 2, None) as pool:
+        answers = pool.map([("return", 0), ("raise", 1)])
+        assert next(answers)[0] == 0
+        with pytest.raises(KeyError) as raised:
+            next(answers)
+    assert "in perform" in str(raised.value.__cause__)
+
+
+def test_a_busy_worker_that_ignores_sigterm_is_killed(monkeypatch):
+    monkeypatch.setattr(worker_pool, "EXIT_S", 0.1)
+    with WorkerPool(perform, ignore_sigterm, 1, None) as pool:
+        _, pid = next(pool.map([("return", 0), ("wait", 1)]))
+    assert pid not in [process.pid for process in multiprocessing.active_children()]
