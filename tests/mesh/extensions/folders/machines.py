@@ -31,6 +31,11 @@ class Machine:
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + (done.stderr if code else "")
 
+    def change_commands(self, code: str) -> None:
+        """Let each later command first run this Python code. The processes that it starts do not."""
+        program = f"{code}\nimport runpy\nrunpy.run_module('gossamer', run_name='__main__')"
+        self._gossamer = [self._gossamer[0], "-c", program]
+
     def spawn(self, command: str, until: str) -> subprocess.Popen[bytes]:
         log = self.home / f"{len(self._logs)}.log"
         self._logs.append(log)

@@ -146,6 +146,8 @@ def test_a_runner_keeps_its_last_good_version(machines):
 
 def test_a_restart_loads_the_environment_again_and_reports_a_failure(machines):
     desk, _ = machines
+    # Only the last push may end the failures. A retry by the runner would stop the node that this push is using.
+    desk.change_commands("from mesh.extensions.folders.cli import supervisor\nsupervisor.PAUSES_S = (0.0, 1e6)")
     desk.start(RUN)
     installed = desk.home / "installed"
     installed.write_text("old")
@@ -156,6 +158,7 @@ def test_a_restart_loads_the_environment_again_and_reports_a_failure(machines):
     installed.unlink()
     assert "unchanged, not restarted" in desk.run("folder push code code")
     assert "FileNotFoundError" in desk.run("folder push code code --restart", 1)
+    assert "starting it again in 1e+06 s" in desk.log
     installed.write_text("repaired")
     desk.run("folder push code code --restart")
     assert answer(desk)[0] == "repaired"
