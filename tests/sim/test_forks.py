@@ -87,6 +87,7 @@ def output_of(*command):
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout
 
 
+@pytest.mark.timeout(2400)
 @pytest.mark.parametrize("seeds", [6, pytest.param(500, marks=pytest.mark.slow)])
 def test_seeds_share_imports_but_neither_state_nor_memory(seeds):
     assert json.loads(output_of(*SWARM, "test_app.py::crash", f"--seeds={seeds}", "--json"))["broken"] == []

@@ -94,6 +94,7 @@ def run_job(example: SimpleNamespace, path: Path, seed: int, count: int) -> tupl
     return calls["broken"] / calls.total(), (ended[0] - began) / alone_s
 
 
+@pytest.mark.timeout(2400)
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=pytest.mark.slow if seed == 0 else pytest.mark.soak) for seed in range(200)]
 )
