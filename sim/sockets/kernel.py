@@ -6,6 +6,7 @@ import _socket
 import errno
 import itertools
 import socket
+import struct
 from asyncio import sslproto
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,7 +16,7 @@ from sim.base.errors import NotSimulated
 from sim.base.occurrence import OWNER
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
-from sim.machine.stream import Flow
+from sim.machine.stream import WINDOW_BYTES, Flow
 from sim.sockets.connection import os_error
 from sim.sockets.names import ANY, LOOPBACK, Address, Resolver, in_family, is_loopback
 from sim.sockets.watcher import Watcher
@@ -24,6 +25,7 @@ FIRST_DESCRIPTOR: Final = 1 << 30  # above all real ones, so a system call that 
 OUTSIDER: Final = ("the-test", "10.255.0.1")  # the name and address of the test's own machine
 MSG_DONTWAIT: Final[int] = getattr(socket, "MSG_DONTWAIT", 0)
 SO_REUSEPORT: Final[int] = getattr(socket, "SO_REUSEPORT", 0)
+BUFFER_SIZES: Final = {(socket.SOL_SOCKET, socket.SO_SNDBUF), (socket.SOL_SOCKET, socket.SO_RCVBUF)}
 
 
 class Thread(Protocol):
@@ -360,7 +362,11 @@ class SimSocket(socket.socket, Waitable):
             return self._take_error()
         if (level, option) == (socket.SOL_SOCKET, socket.SO_TYPE):
             return self.type
-        return self._options.get((level, option), bytes(length) if length else 0)
+        if (level, option) in self._options:
+            return self._options[level, option]
+        if (level, option) in BUFFER_SIZES:  # programs such as waitress send and receive in parts of this size
+            return struct.pack("i", WINDOW_BYTES)[:length] if length else WINDOW_BYTES
+        return bytes(length) if length else 0
 
     def shares_port(self) -> bool:
         return bool(self.getsockopt(socket.SOL_SOCKET, SO_REUSEPORT))
