@@ -12,8 +12,9 @@ CONSTRAINTS := constraints.txt
 SERVICES := .venv-services
 WINDOWS := .venv-windows
 VM := .venv-vm
-PREVIOUS_COMMIT := 2df2211
-PREVIOUS := .venv-$(PREVIOUS_COMMIT)
+# Each is named for its commit: the previous release, and the oldest one that may share a mesh with this.
+PREVIOUS := .venv-d4a985d
+OLDEST := .venv-2df2211
 PYTHON ?= $(shell for p in python3.15 python3.14 python3.13 python3.12 python3.11 python3 python; do \
             $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
             && { echo $$p; break; }; done)
@@ -74,8 +75,9 @@ constraints:
 test-releases: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto -m 'released and not previous' tests/released $(TESTS)
 
-test-previous: $(STAMP) $(PREVIOUS)/.installed
-	GOSSAMER_PREVIOUS_PYTHON=$(abspath $(PREVIOUS))/bin/python $(BIN)/python -m pytest --numprocesses auto -m previous tests/released $(TESTS)
+test-previous: $(STAMP) $(PREVIOUS)/.installed $(OLDEST)/.installed
+	GOSSAMER_PREVIOUS_PYTHON=$(abspath $(PREVIOUS))/bin/python GOSSAMER_OLDEST_PYTHON=$(abspath $(OLDEST))/bin/python \
+	  $(BIN)/python -m pytest --numprocesses auto -m previous tests/released $(TESTS)
 
 test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
@@ -169,9 +171,9 @@ $(WINDOWS)/.installed: pyproject.toml .ci/install-windows
 	.ci/install-windows $(WINDOWS)
 	touch $(WINDOWS)/.installed
 
-$(PREVIOUS)/.installed:
-	echo "make: installing the previous release into $(PREVIOUS), once" >&2
-	$(PYTHON) -m venv $(PREVIOUS)
-	git archive --prefix=source/ $(PREVIOUS_COMMIT) | tar -x -C $(PREVIOUS)
-	$(PREVIOUS)/bin/pip install --quiet --no-compile --constraint constraints.txt './$(PREVIOUS)/source[a2a,mcp,test]'
+$(PREVIOUS)/.installed $(OLDEST)/.installed: .venv-%/.installed:
+	echo "make: installing the release $* into $(@D), once" >&2
+	$(PYTHON) -m venv $(@D)
+	git archive --prefix=source/ $* | tar -x -C $(@D)
+	$(@D)/bin/pip install --quiet --no-compile --constraint constraints.txt './$(@D)/source[a2a,mcp,test]'
 	touch $@

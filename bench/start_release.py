@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from gossamer.bench.table import Line, show
 
 ROOT = Path(__file__).parents[1]
-RELEASE = "2df2211"  # the commit of 0.6
+RELEASE = "d4a985d"  # the commit of 0.7
 TURNS = 5
 REST_S = 1.0  # by then discovery has loaded what it needs
 FIGURES = (  # with the unit, and how many times as good as the release each should be

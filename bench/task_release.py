@@ -24,7 +24,7 @@ from mesh import Agent, Node, TaskContext
 
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
-RELEASE = "2df2211"  # the commit of 0.6
+RELEASE = "d4a985d"  # the commit of 0.7
 TURNS = 5
 SHORT, IN_FLIGHT, STEPPED = 3000, 300, 200
 SPEED_MIN = 0.9  # times that of the release; turns differ by about a tenth

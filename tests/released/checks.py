@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -21,20 +22,26 @@ import pytest
 HERE = Path(__file__).resolve().parent
 RELEASES = sorted(each.parent for each in HERE.glob("*/api.json"))
 LIMIT_S = 240  # only what hangs takes that long
-EXTRAS = {"a2a": "a2a", "mcp": "mcp", "yjs": "pycrdt"}  # each with its module; it begins the names of what needs it
+# The optional module that a program or a set of data needs, by the beginning of its id.
+NEEDS = {
+    r".*-a2a": "a2a",
+    r".*-mcp": "mcp",
+    r".*-yjs": "pycrdt",
+    r"0\.7-(backup|vault)": "pyrage",
+    r"0\.7-cluster": "distributed",
+}
 
 
 def expected(folder: str) -> list[Any]:
     """A parameter for each entry of that folder's ``expected.json``, in each release."""
-    missing = [extra for extra, module in EXTRAS.items() if find_spec(module) is None]
-    return [
-        pytest.param(
-            release, name, output, id=f"{release.name}-{name}",
-            marks=[pytest.mark.skip(f"needs the extra {extra}") for extra in missing if name.startswith(extra)],
-        )
-        for release in RELEASES
-        for name, output in json.loads((release / folder / "expected.json").read_text(encoding="utf-8")).items()
-    ]  # fmt: skip
+    parameters = []
+    for release in RELEASES:
+        for name, output in json.loads((release / folder / "expected.json").read_text(encoding="utf-8")).items():
+            id = f"{release.name}-{name}"
+            missing = [module for start, module in NEEDS.items() if re.match(start, id) and not find_spec(module)]
+            marks = [pytest.mark.skip(f"{module} is not installed") for module in missing]
+            parameters.append(pytest.param(release, name, output, id=id, marks=marks))
+    return parameters
 
 
 def run(*command: Any, cwd: Path, python: str = sys.executable) -> str:

@@ -1,4 +1,4 @@
-"""A member of the previous release keeps and releases the blobs of the folders that the checkout pushes."""
+"""A member running 0.6 keeps and releases the blobs of the folders that the checkout pushes."""
 
 import json
 from contextlib import ExitStack
@@ -11,9 +11,9 @@ from tests.mesh.extensions.folders.machines import Machine
 pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.timeout(900)]
 
 
-def test_the_only_keeper_is_of_the_previous_release(tmp_path, previous_python):
+def test_the_only_keeper_is_of_0_6(tmp_path, oldest_python):
     with ExitStack() as cleanup:
-        old = Machine(tmp_path / "old", cleanup, previous_python)
+        old = Machine(tmp_path / "old", cleanup, oldest_python)
         desk = Machine(tmp_path / "desk", cleanup)
         old.start()
         desk.start("up --no-keeper", join=old)
@@ -29,9 +29,9 @@ def test_the_only_keeper_is_of_the_previous_release(tmp_path, previous_python):
         assert "Traceback" not in old.log
 
 
-def test_a_runner_of_the_previous_release_loads_pushes_but_cannot_restart(tmp_path, previous_python):
+def test_a_runner_of_0_6_loads_pushes_but_cannot_restart(tmp_path, oldest_python):
     with ExitStack() as cleanup:
-        old = Machine(tmp_path / "old", cleanup, previous_python)
+        old = Machine(tmp_path / "old", cleanup, oldest_python)
         desk = Machine(tmp_path / "desk", cleanup)
         desk.start()
         old.start("run worker.py --folder code", join=desk)

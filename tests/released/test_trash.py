@@ -1,4 +1,4 @@
-"""The previous release reads what the trash has written."""
+"""Release 0.6 reads what the trash has written."""
 
 import subprocess
 
@@ -20,11 +20,11 @@ print(dict(doc.table("issues", make_dataclass("Issue", [("votes", int), ("notes"
 """
 
 
-def test_it_hides_the_trash_and_shows_an_undeleted_record_with_its_empty_list(previous_python, tmp_path):
+def test_it_hides_the_trash_and_shows_an_undeleted_record_with_its_empty_list(oldest_python, tmp_path):
     doc = Document("new")
     table = doc.table("issues", Issue, trash=True)
     table.update({"a": issue(), "b": issue()})
     table.clear()
     table.undelete("a")
-    shown = subprocess.check_output([previous_python, "-c", READER], input=doc.snapshot(), cwd=tmp_path)
+    shown = subprocess.check_output([oldest_python, "-c", READER], input=doc.snapshot(), cwd=tmp_path)
     assert shown.strip() == b"{'a': Issue(votes=3, notes=[])}"
