@@ -122,6 +122,11 @@ class ContextMembers:
         peer = self.peers.get(member)
         return self._quorum.remembered_name(member) if peer is None else peer.name
 
+    def release_of(self, id: NodeId) -> str | None:
+        """Return the release that a member runs, such as "0.8", or None if it is not in the member table."""
+        member = self._table.get(id)
+        return None if member is None else member.record.release
+
     def shared_machines(self) -> dict[NodeId, str]:
         """See ``MemberTable.shared_machines``."""
         return self._table.shared_machines()

@@ -17,7 +17,6 @@ from mesh.base.messages import ORIGIN, SEQ, STREAM
 from mesh.core.extension import Context
 from mesh.core.membership import Member
 from mesh.messaging.content.received import Request
-from mesh.protocol.record import RELEASES
 from mesh.state.positions import LogPositions
 from mesh.transport.identity import NodeId
 
@@ -47,7 +46,7 @@ def _health_of(context: Context, member: Member) -> dict[str, Any]:
         "disk": "full" if peer is not None and peer.status == "full" else disk,
         "keeper": is_keeper and context.rights.may_keep(member.id) and not is_retired,
         "last_seen_s": None if absent_s is None else round(absent_s, 1),
-        "release": None if peer is None else RELEASES.get(peer.version, "newer"),
+        "release": context.members.release_of(member.id),
         "retired": is_retired,
     }
 

@@ -25,9 +25,10 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"  # covered by the signature, so that it is not valid for anything but a record
-PROTOCOL_VERSION = 6  # each release raises it, and sends its new forms once ``Quorum.older`` is empty
+PROTOCOL_VERSION = 6  # a release with new forms raises it, and sends them once ``Quorum.older`` is empty
 OLDEST_VERSION = 5  # a node with an earlier one is outdated, and is refused
-RELEASES = {4: "0.5", 5: "0.6", 6: "0.7"}  # by the version of the protocol
+RELEASE = "0.8"
+RELEASES = {4: "0.5", 5: "0.6", 6: "0.7"}  # those that do not name themselves, by the version of the protocol
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 # The size of the caches of decoded and verified records, 8 MB at most. All nodes of a process share them, so a
@@ -52,13 +53,13 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: Annotated[int, Meta(ge=1, lt=1 << 16)]
     durable: bool
     status: Any = ""  # a value of a newer version counts as none
-    is_guest: Any = False  # from here on, fields at the end are left out if they have their default
+    is_guest: Any = False  # from here on, earlier releases leave out fields at the end
     boot: Any = b""
     machine: Any = ""
     keeping: Any = "yes"
+    release: Any = ""
 
 
-_DEFAULTS = (False, b"", "", "yes")  # defaults of the fields that may be left out
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Body)
 
@@ -82,6 +83,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     boot: bytes = b""  # a prefix of the boot id in its handshakes; empty without a disk, and before version 3
     machine: str = ""  # the name of its machine; the member's id if it has given none
     keeping: Keeping = "yes"
+    release: str = ""  # such as "0.8"
 
     @property
     def rank(self) -> tuple[int, bool]:
@@ -113,10 +115,8 @@ def sign(
         raise ValueError(f"incarnation must be between 0 and {INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
     fields = [bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status]
-    optional = [is_guest, boot[:BOOT_PREFIX_BYTES] if durable else b"", machine, keeping]
-    while optional and optional[-1] == _DEFAULTS[len(optional) - 1]:
-        optional.pop()
-    body = _encoder.encode(fields + optional)
+    fields += [is_guest, boot[:BOOT_PREFIX_BYTES] if durable else b"", machine, keeping, RELEASE]
+    body = _encoder.encode(fields)
     return decode(identity.id, body + identity.sign(PURPOSE, mesh.id, body))
 
 
@@ -138,6 +138,7 @@ def _read(raw: bytes) -> MemberRecord:
     if not all(address.isascii() and address.isprintable() for address in body.addresses):
         raise ValueError("a member record has an address that is not printable ASCII")
     node = NodeId(body.node)
+    is_named = isinstance(body.release, str) and is_name(body.release)
     return MemberRecord(
         node=node,
         name=body.name,
@@ -155,4 +156,5 @@ def _read(raw: bytes) -> MemberRecord:
         boot=body.boot if isinstance(body.boot, bytes) else b"",
         machine=body.machine if is_machine(body.machine) else str(node),
         keeping=body.keeping if body.keeping in ("ending", "no") else "yes",
+        release=body.release if is_named else RELEASES.get(body.version, "newer"),
     )
