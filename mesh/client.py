@@ -93,7 +93,7 @@ class Client(Work):
                 )
             name = name or invited.invitation.name
         if join is None:
-            self._locate: Locate = partial(local_node.locate, None if data is None else Path(data).expanduser(), mesh)
+            self._locate: Locate = local_node.LocalNode(None if data is None else Path(data).expanduser(), mesh)
         elif data is None:
             self._locate = locate_by_address(_places(join), mesh, secret, invited)
         else:

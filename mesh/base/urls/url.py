@@ -66,6 +66,7 @@ class Url:
     password_env: str = ""
     _password: str = ""
     _seen: set[str] = field(default_factory=set, compare=False)  # the passwords that were read, for ``hide``
+    _files: dict[str, Path] = field(default_factory=dict, compare=False)  # what ``file`` has returned
 
     @classmethod
     def parse(cls, text: str) -> Url:
@@ -176,7 +177,10 @@ class Url:
 
     def file(self, name: str) -> Path | None:
         """The option ``name`` as an absolute path. Raises ``InvalidUrl``."""
-        return _file(self.scheme, name, self.options[name]) if name in self.options else None
+        if name not in self.options:
+            return None
+        # A driver asks again for each connection, and the program may have changed its directory by then.
+        return self._files.setdefault(self.options[name], _file(self.scheme, name, self.options[name]))
 
     # -- credentials, which a driver reads each time it connects, so that their files can be replaced ------------------
 

@@ -4,14 +4,32 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from mesh.base.pinned_path import PinnedPath
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.invited_mesh import InvitedMesh
-from mesh.control.connection import connect
+from mesh.control.connection import connect, is_running
 from mesh.control.errors import ControlError
 from mesh.transport.address import is_loopback
 from mesh.transport.identity import Identity, Mesh
 
 ANSWER_S = 2.0
+
+
+class LocalNode:
+    """Locates the node with the directory or name ``data``, or else any node of ``mesh`` on this machine."""
+
+    def __init__(self, data: Path | None, mesh: str | None) -> None:
+        self._data = data
+        self._mesh = mesh
+        self._directory: PinnedPath | None = None  # once a node was found there, so that it is found after os.chdir
+
+    def __call__(self) -> tuple[Mesh, tuple[str, ...]]:
+        if self._directory is not None:
+            return locate(self._directory(), self._mesh)
+        found = locate(self._data, self._mesh)
+        if self._data is not None and is_running(self._data):
+            self._directory = PinnedPath(self._data)
+        return found
 
 
 def locate(node: Path | None, mesh: str | None) -> tuple[Mesh, tuple[str, ...]]:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
+from mesh.base.pinned_path import PinnedPath
 from mesh.base.urls.url import Url
 from mesh.extensions.archive.interface import Archive
 from mesh.extensions.connections.drivers import Drivers
@@ -38,6 +41,13 @@ class Target(NamedTuple):
         if not isinstance(given, AbstractAsyncContextManager) or not hasattr(given, "put"):
             raise TypeError(f"archive must be a URL, an Archive, True or False, not {type(given).__name__}")
         return cls(Url(type(given).__name__), lambda _: given)
+
+    def pinned(self) -> Target:
+        """Return a target whose connections all open the SQLite file that its path names now."""
+        if self.url.scheme != "sqlite":
+            return self
+        path = PinnedPath(Path(self.url.path).expanduser())
+        return Target(self.url, lambda url: self.create(replace(url, path=str(path()))))
 
 
 def register_archive(scheme: str, driver: Callable[[Url], AbstractAsyncContextManager[Archive]]) -> None:

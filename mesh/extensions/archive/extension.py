@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from mesh.base.pinned_path import PinnedPath
 from mesh.core.extension import Context, Extension, StoredItem
 from mesh.core.handles import OWN_SPACES
 from mesh.core.metrics import EMPTY, Fill
@@ -68,6 +68,8 @@ class ArchiveExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         is_default = self._data is not None and not context.is_simulated
+        self._folder = PinnedPath(self._data) if self._data is not None and is_default else None
+        self._pinned_target = None if self._target is None or context.is_simulated else self._target.pinned()
         self._is_on = (is_default or bool(self._calls)) if self._wanted is None else self._wanted
         self._is_stopping = False
         self._handed_over = asyncio.Event()
@@ -126,8 +128,9 @@ class ArchiveExtension(Extension):
         if self._archiver is None:
             from mesh.extensions.archive.archiver import Archiver
 
-            context, target = self.context, self._target
-            folder = None if self._data is None or context.is_simulated else Path(self._data).absolute()
+            context = self.context
+            target = self._pinned_target or self._target
+            folder = None if self._folder is None else self._folder()
             if target is not None and context.is_simulated:
                 from mesh.extensions.archive.drivers import BUILT_IN
 
@@ -176,7 +179,7 @@ class ArchiveExtension(Extension):
 
     def _has_file(self) -> bool:
         """Whether the archive file exists. A node that never stored a task may have received one in a hand-over."""
-        return self._data is not None and not self.context.is_simulated and (Path(self._data) / FILE).exists()
+        return self._folder is not None and (self._folder() / FILE).exists()
 
     def close(self) -> None:
         archiver, self._archiver = self._archiver, None

@@ -16,6 +16,7 @@ from cryptography.x509.oid import NameOID
 
 from mesh.base.loggers import escaping_logger
 from mesh.base.pem_files import FILE_BYTES_MAX, for_openssl, plain_pem
+from mesh.base.pinned_path import PinnedPath
 from mesh.extensions.http.callers import Caller
 
 log = escaping_logger("gossamer.gateway")
@@ -41,7 +42,7 @@ class Tls:
     """
 
     def __init__(self, certificate: File, key: File | None = None, *, clients: File | None = None) -> None:
-        self._files = certificate, key, clients
+        self._files = [None if file is None else PinnedPath(file) for file in (certificate, key, clients)]
         self._versions = self._stat_files()
         self._latest = self
         self.chain = _read(certificate)
@@ -69,10 +70,10 @@ class Tls:
         self.clients = None if clients is None else _read(clients)
         if clients is not None and self.clients is not None:
             _certificates(self.clients, clients)
-        self._paths = fspath(certificate), fspath(key or certificate)
+        self._paths = PinnedPath(certificate), PinnedPath(key or certificate)
 
     def _stat_files(self) -> list[tuple[int, int, int]]:
-        there = [Path(each) for each in self._files if each is not None]
+        there = [file() for file in self._files if file is not None]
         found = [each.stat() for each in there if each.exists()]
         return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]
 
@@ -81,7 +82,8 @@ class Tls:
         versions = self._stat_files()
         if versions != self._versions:
             self._versions = versions
-            certificate, key, clients = self._files
+            certificate, key, clients = (file and file() for file in self._files)
+            assert certificate is not None
             try:
                 self._latest = Tls(certificate, key, clients=clients)
             except (OSError, ValueError) as wrong:
@@ -106,7 +108,7 @@ class Tls:
     def _context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        with for_openssl(self._paths[0]) as certificate, for_openssl(self._paths[1]) as key:
+        with for_openssl(self._paths[0]()) as certificate, for_openssl(self._paths[1]()) as key:
             context.load_cert_chain(certificate, key)
         context.set_alpn_protocols(["http/1.1"])
         if self.clients is not None:

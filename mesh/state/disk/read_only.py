@@ -16,6 +16,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from mesh.base.pinned_path import file_identity
 from mesh.state.disk.sqlite import FILE
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, checksum
 from mesh.transport.runtime.process_forks import keep
@@ -59,11 +60,7 @@ class ReadOnlyDatabase:
 
 def identity_of(directory: Path) -> tuple[int, int] | None:
     """Return what identifies the database in ``directory`` under any path, or ``None`` if it was removed."""
-    try:
-        found = (directory / FILE).stat()
-    except OSError:
-        return None
-    return found.st_dev, found.st_ino
+    return file_identity(directory / FILE)
 
 
 def _connect(directory: Path, *, is_immutable: bool) -> sqlite3.Connection:

@@ -39,9 +39,9 @@ REMEDY = "Free space there, enlarge the volume, or remove blobs, spaces or finis
 class SpaceBudget:
     """Tracks the free space for the database at ``path``."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Callable[[], Path]) -> None:
         self._path = path
-        self._reserve = Reserve(path.parent)
+        self._reserve = Reserve(lambda: path().parent)
         self._unmeasured = 0  # bytes that may still be written without a measurement
         self._start_commits = 0
         self._erases: bool | None = None  # whether this build of SQLite overwrites what is deleted
@@ -88,7 +88,7 @@ class SpaceBudget:
         needed = _needed(used) + DiskSpace(total, free, 0).headroom
         if total and free < needed:
             sizes = f"that needs {show_size(needed)} of free space, and {show_size(free)} are left"
-            raise VolumeFull(f"cannot rewrite {self._path}: {sizes}. {REMEDY}")
+            raise VolumeFull(f"cannot rewrite {self._path()}: {sizes}. {REMEDY}")
 
     def on_failure(self, error: Exception) -> None:
         """A commit has failed, so measure before the next one. Raises ``VolumeFull`` if that was the cause."""
@@ -168,7 +168,7 @@ class SpaceBudget:
     def _volume(self) -> tuple[int, int]:
         """Return the size and the free bytes of the volume, or zeros if they are unknown."""
         try:
-            total, _, free = shutil.disk_usage(self._path.parent)
+            total, _, free = shutil.disk_usage(self._path().parent)
         except OSError:
             return 0, 0
         return total, free
@@ -176,7 +176,7 @@ class SpaceBudget:
     def _full(self) -> VolumeFull:
         _, free_bytes = self._volume()
         free = show_size(free_bytes)
-        return VolumeFull(f"cannot write {self._path}: the disk is full ({free} left); nothing was written. {REMEDY}")
+        return VolumeFull(f"cannot write {self._path()}: the disk is full ({free} left); nothing was written. {REMEDY}")
 
 
 def _needed(size: int) -> int:

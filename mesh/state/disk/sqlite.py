@@ -16,6 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, TypeVar
 
+from mesh.base.pinned_path import PinnedPath
 from mesh.base.sizes import show_size
 from mesh.state.disk.broken_files import (
     SQLITE_ERRORS,
@@ -127,14 +128,12 @@ class SqliteStorage:
     """
 
     def __init__(self, directory: str, *, is_thorough: bool = False) -> None:
-        self.directory = Path(directory).absolute()
-        self._path = Path(directory) / FILE
+        self._directory = PinnedPath(directory)
         self._opened = contextlib.ExitStack()  # what ``close`` closes, in reverse order
         self._is_closed = False
-        self._suspect = self._path.with_name(SUSPECT)
         self._rowids: dict[bytes, int] | None = None  # by block key, once SQLite's index is known to be broken
         self._getting = threading.Lock()  # ``get`` may be called on any thread
-        self._budget = SpaceBudget(self._path)
+        self._budget = SpaceBudget(lambda: self._path)
         self.tables: set[str] = set()
         self.before_deletes: Callable[[Sequence[KeyRange]], None] = lambda deletes: None  # runs on the commit's thread
         self._damaged: dict[tuple[str, bytes], None] = {}  # tables and keys, as an ordered set
@@ -160,8 +159,8 @@ class SqliteStorage:
             self._getter = _SqliteReader(self, self._opened.enter_context(contextlib.closing(self._connect())))
             keep(self)
             protect_sqlite_log(self._path)
-            beside = (self._path, self._path.with_name(FILE + "-wal"), self._path.with_name(LOCK))
-            self._files = {path: _identity(path) for path in beside if path.exists()}
+            beside = (self.directory / name for name in (FILE, FILE + "-wal", LOCK))
+            self._files = {path.name: _identity(path) for path in beside if path.exists()}
             self._recall_damage()
         except (sqlite3.Error, OSError) as broken:
             self._opened.close()
@@ -169,6 +168,18 @@ class SqliteStorage:
         except StorageFault:
             self._opened.close()
             raise
+
+    @property
+    def directory(self) -> Path:
+        return self._directory()
+
+    @property
+    def _path(self) -> Path:
+        return self.directory / FILE
+
+    @property
+    def _suspect(self) -> Path:
+        return self.directory / SUSPECT
 
     def _open_writer(self, is_thorough: bool) -> None:
         """Open the file, and salvage it first if it is broken."""
@@ -324,7 +335,9 @@ class SqliteStorage:
 
     def _check_same_files(self) -> None:
         """Raise ``StorageFault`` unless what is written now will be found by the next start."""
-        for path, identity in self._files.items():
+        directory = self.directory
+        for name, identity in self._files.items():
+            path = directory / name
             try:
                 if _identity(path) == identity:
                     continue

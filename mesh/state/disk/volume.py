@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -59,7 +59,8 @@ class DiskSpace(NamedTuple):
 class OnVolume(Protocol):
     """Storage of a limited size: on a real disk, or in the simulator."""
 
-    directory: Path | str
+    @property
+    def directory(self) -> Path | str: ...
 
     def disk_space(self) -> DiskSpace | None: ...
 
@@ -77,9 +78,13 @@ def disk_space(storage: object) -> DiskSpace | None:
 class Reserve:
     """A file that occupies disk space, so that the node can still start and delete when the volume is full."""
 
-    def __init__(self, directory: Path) -> None:
-        self._path = directory / RESERVE
+    def __init__(self, directory: Callable[[], Path]) -> None:
+        self._directory = directory
         self._released = 0  # its largest size before a release
+
+    @property
+    def _path(self) -> Path:
+        return self._directory() / RESERVE
 
     def grow_to(self, size: int) -> None:
         with suppress(OSError):
