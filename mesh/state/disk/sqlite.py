@@ -29,6 +29,7 @@ from mesh.state.disk.broken_files import (
 )
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
 from mesh.state.disk.fork_gate import GATE
+from mesh.state.disk.inherited import record_closed, record_open, renew_if_inherited
 from mesh.state.disk.lost_data import LOSSES, read_losses
 from mesh.state.disk.space_budget import SpaceBudget, pragma
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, KEY, SHRINKABLE, VALUE, checksum, create_table, tables_in
@@ -41,7 +42,7 @@ from mesh.transport.system.private_files import create_private, make_private, ma
 FILE = "state.db"
 LOCK = "lock"
 SUSPECT = "state.suspect"  # this file marks that damage was found, so the next start checks all pages
-COMPACTED = "state.db.vacuum"  # the temporary copy of a VACUUM
+COMPACTED = "state.db.vacuum"  # a temporary copy, as of a VACUUM
 CHECKED_BYTES_MAX = 16 << 20  # a file up to this size is checked at each start, which takes about 10 ms
 # Of a larger file only these tables are checked. A start reads them anyway, and takes a missing record for no data.
 CHECKED_TABLES = ("own", "base", "frames", LOSSES)
@@ -148,7 +149,9 @@ class SqliteStorage:
             raise StorageFault(f"the data directory {directory} cannot be used: {refused}") from refused
         try:
             self._opened.callback(self._budget.close)
+            renew_if_inherited(self._path, draft=self.directory / COMPACTED)
             self._open_writer(is_thorough)
+            self._opened.callback(record_closed, record_open(self._path))
             self._opened.callback(self._writer.close)
             self._suspect.unlink(missing_ok=True)
             self._shrink()
