@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import inspect
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from datetime import timedelta
@@ -34,6 +33,7 @@ from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
 from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
+from mesh.core.extension_calls import close_extension, has_data, open_extension, run_phase
 from mesh.core.hand_over import report
 from mesh.core.handles import SharedState
 from mesh.core.known_addresses import Known, KnownAddresses
@@ -398,7 +398,7 @@ class CoreNode(SharedState, Messenger, Membership):
         )
         extensions = [*self._extensions.values()]
         for extension in extensions:
-            _open(extension, self._context)
+            open_extension(extension, self._context)
         for extension in extensions:
             extension.start()
         if not self._is_keeper:
@@ -412,7 +412,7 @@ class CoreNode(SharedState, Messenger, Membership):
     def _end(self, runtime: Runtime) -> None:
         """Close the extensions. From here on calls raise ``Closed``, and readers end."""
         for extension in reversed([*self._extensions.values()]):
-            _close(extension)
+            close_extension(extension)
         self._remember(runtime)
         runtime.delivery.out.is_draining = True
         self._runtime = None
@@ -482,7 +482,7 @@ class CoreNode(SharedState, Messenger, Membership):
         grace_ends = self._context.clock() + grace_s
         limit_s = grace_s + HAND_OVER_S
         busy = [extension for extension in reversed(self._extensions.values()) if not extension.is_idle]
-        drained = asyncio.gather(*(_run_phase(extension, extension.drain, grace_s, limit_s) for extension in busy))
+        drained = asyncio.gather(*(run_phase(extension, extension.drain, grace_s, limit_s) for extension in busy))
         if awaits_handlers:
             admitted, _ = await asyncio.gather(self._runtime.admitted(grace_s), drained)
             await delivery.drain_handlers(admitted, grace_ends - self._context.clock())
@@ -494,11 +494,11 @@ class CoreNode(SharedState, Messenger, Membership):
             await extension._after_drain(grace_ends - self._context.clock())
         await delivery.drain_outbox(patience_s=grace_s, timeout_s=max(grace_s, HAND_OVER_S))
         deadline = self._context.clock() + HAND_OVER_S
-        if self._context.joining.awaits("writes") and any(map(_has_data, self._extensions.values())):
+        if self._context.joining.awaits("writes") and any(map(has_data, self._extensions.values())):
             await self._context.catch_up()  # otherwise the node would assume that it is the last member
         limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [extension for extension in self._extensions.values() if not extension.is_idle]
-        await asyncio.gather(*(_run_phase(extension, extension.hand_over, deadline, limit_s) for extension in busy))
+        await asyncio.gather(*(run_phase(extension, extension.hand_over, deadline, limit_s) for extension in busy))
 
     def _abandon(self) -> None:
         """Release sockets and files after the event loop was closed, when no orderly stop is possible."""
@@ -525,10 +525,10 @@ class CoreNode(SharedState, Messenger, Membership):
             found = kind()
             if self._context is not None:
                 try:
-                    _open(found, self._context)
+                    open_extension(found, self._context)
                     found.start()
                 except BaseException:
-                    _close(found)
+                    close_extension(found)
                     raise
             self._insert(found)
         return cast(E, found)
@@ -748,47 +748,3 @@ def system_env(*, tune_interpreter: bool = False) -> Env:
     from mesh.transport.system_env import SystemEnv
 
     return SystemEnv(open_storage, tune_interpreter=tune_interpreter)
-
-
-async def _run_phase(
-    extension: Extension, phase: Callable[[float], Coroutine[Any, Any, None]], argument: float, within_s: float
-) -> None:
-    """Run one phase of a stop. An extension that fails or hangs in it is logged, and does not hold up the others."""
-
-    async def run() -> None:
-        result = phase(argument)
-        if inspect.isawaitable(result):  # a phase with nothing to await may be a plain function
-            await result
-
-    name = f"{type(extension).__name__}.{phase.__name__}"
-    task = asyncio.ensure_future(run())
-    try:
-        await asyncio.wait([task], timeout=within_s)
-    finally:
-        is_late = task.cancel()  # it is not awaited again, since it may ignore this
-    if is_late:
-        log.error("%s was cancelled after %g s; shutdown continues", name, within_s)
-    elif task.cancelled() or task.exception() is not None:
-        error = None if task.cancelled() else task.exception()
-        log.error("%s failed; shutdown continues", name, exc_info=error)
-
-
-def _has_data(extension: Extension) -> bool:
-    try:
-        return extension.has_data
-    except Exception:
-        log.exception("%s.has_data failed; shutdown continues", type(extension).__name__)
-        return True
-
-
-def _open(extension: Extension, context: Context) -> None:
-    Extension.open(extension, context)  # in case the subclass does not call ``super().open``
-    extension.open(context)
-
-
-def _close(extension: Extension) -> None:
-    try:
-        extension.close()
-    except Exception:
-        log.exception("%s.close failed; shutdown continues", type(extension).__name__)
-    Extension.close(extension)
