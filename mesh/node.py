@@ -69,7 +69,8 @@ class Node(CoreNode, Work):
     - ``name``: the name that other members see. The default is this machine's host name.
     - ``mesh``: the name of the mesh. The default is the mesh that ``data`` belongs to, else "default". The name of an
       existing mesh cannot change.
-    - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
+    - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes. If it is
+      dropped, the node warns and meets only nodes that have dropped the same one, until one start with ``open``.
     - ``secret_file``: a file with the secret, as ``gossamer secret`` prints it.
     - ``paired``: join the mesh that this machine is paired with, using the secret and the addresses of the machine's
       node. This implies ``keeper=False`` and ``alone=False``. In a mesh with invitations, use ``Client()`` instead.

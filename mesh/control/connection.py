@@ -108,7 +108,7 @@ def _request(session: SocketSession, do: str, fields: dict[str, Any]) -> Channel
     try:
         channel: Channel = _run(session.request(do, fields))
     except NoNode:  # it was there when the command began, so earlier requests may have had an effect
-        raise ConnectionLost("the node was stopped", "start it again: gossamer up") from None
+        raise ConnectionLost("the node was stopped", "start it again") from None
     return channel
 
 
@@ -126,7 +126,7 @@ def _items(channel: Channel) -> Iterator[Any]:
         while (item := _run(anext(channel, END))) is not END:
             yield item
     except ConnectionLost:
-        raise ControlError("the node was stopped", "start it again: gossamer up") from None
+        raise ControlError("the node was stopped", "start it again") from None
     channel.session.close()  # a command may request one stream after another, for days
 
 

@@ -7,6 +7,7 @@ Each message follows four bytes with its length. The client begins with ``HELLO`
 from __future__ import annotations
 
 import errno
+import shlex
 import struct
 from contextlib import suppress
 from pathlib import Path
@@ -27,7 +28,7 @@ _EMBEDDED = (
     "where the command has that option. If it is starting or stopping, try again"
 )
 _UNKNOWN_OUTCOME = (
-    "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
+    "the command may or may not have taken effect; check the node's output, and start it again"
 )
 
 
@@ -60,7 +61,10 @@ class SocketSession(Session):
                 raise NoNode(f"{self._data}: belongs to another user", "use that user's account") from None
             if data_directories.has_node_without_socket(self._data):
                 raise NoNode(f"a node uses {self._data}, but it has no control socket", _EMBEDDED) from None
-            raise NoNode(f"no node runs with the data directory {self._data}", "start one: gossamer up") from None
+            # A program's directory does not remember its secret, as one of `gossamer up` does.
+            command = f"gossamer up --data {shlex.quote(str(self._data))}"
+            remedy = f"start one: {command}, with --secret-file FILE if its mesh has a secret"
+            raise NoNode(f"no node runs with the data directory {self._data}", remedy) from None
 
     async def request(self, do: str, fields: dict[str, Any]) -> Channel:
         try:

@@ -51,7 +51,7 @@ from mesh.state import detached
 from mesh.state.disk.memory import open_storage
 from mesh.state.disk.restore_mark import open_mark
 from mesh.state.disk.volume import UncheckedDamage
-from mesh.state.replica.logs.secret_change import META, NODE_NAME, belong, name_of
+from mesh.state.replica.logs.secret_change import META, NODE_NAME, belong, name_of, without_secret
 from mesh.transport.address import (
     ALL_INTERFACES,
     is_loopback,
@@ -75,6 +75,12 @@ SLEPT_NS = 5 * SECOND  # if wall time gains this much on monotonic time, the mac
 ADMISSION_S = 3.0  # a newly invited node waits this long for the answer of a member whose address it was given
 HAND_OVER_S = 60.0  # at most, after the grace period; it ends sooner when nothing moves
 OVERDUE_S = 12.0  # a hand-over is cancelled this long after its deadline; its last request may take 10 s
+
+DROPPED_SECRET = (
+    "%s was last used with a secret, and now has none. Its writes reach only nodes that have dropped the same secret, "
+    "until you give it again (secret_file=, --secret-file). To merge its data with that of all nodes without a secret "
+    "instead, start it once with open=True and listen='127.0.0.1:0' (--open --listen 127.0.0.1:0)"
+)
 
 log = logging.getLogger("gossamer.node")
 
@@ -291,6 +297,9 @@ class CoreNode(SharedState, Messenger, Membership):
                 log.warning("this node takes the name %r from its invitation, instead of %r", name, self._given_name)
             self._given_name = name
             self._is_invited = True
+        elif self._secret is None and not self._open and (apart := without_secret(storage, mesh)) is not None:
+            mesh = apart
+            log.warning(DROPPED_SECRET, self._data)
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
 
         # Members ignore a record that is not newer than theirs, so each run stores a higher number before it sends.

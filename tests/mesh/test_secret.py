@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -109,3 +110,43 @@ def test_messages_that_waited_are_handled_once_under_the_new_secret(world: World
     world.run_until(lambda world: heard == ["before", "waits", "late"], within=30.0)
     assert charged == [12]
     world.run_until(converged, within=10.0)
+
+
+STARTS = {"none": {}, "first": {"secret": "the first"}, "second": {"secret": "the second"}, "open": {"open": True}}
+
+
+def mesh_after(starts: list[str]) -> str:
+    """The model: a directory without a secret stays with those that last had the same one."""
+    chosen = [start for start in starts if start != "none"] or ["open"]
+    return chosen[-1] if starts[-1] != "none" or chosen[-1] == "open" else f"dropped {chosen[-1]}"
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_directories_share_writes_only_with_those_of_the_same_secret(seed: int, caplog: Any) -> None:
+    """Each directory has had any secrets before. Then all run on one machine, and are given each other's addresses."""
+    rng = random.Random(seed)
+    histories = {f"dir{number}": rng.choices([*STARTS], k=rng.randint(1, 3)) for number in range(5)}
+    histories |= {"app": ["first", "none"], "its copy": ["first", "none", "none"], "stranger": ["none"]}
+
+    async def run() -> dict[str, set[str]]:
+        for name, starts in histories.items():
+            for start in starts[:-1]:
+                async with Node(name, data=name, discovery=False, listen="127.0.0.1:0", **STARTS[start]):
+                    pass
+        caplog.clear()
+        async with AsyncExitStack() as running:
+            nodes: list[Node] = []
+            for name, starts in histories.items():
+                known = [address for node in nodes for address in node.addresses]
+                node = Node(name, data=name, listen="127.0.0.1:0", bootstrap=known, **STARTS[starts[-1]])
+                nodes.append(await running.enter_async_context(node))
+                node.map("writers")[name] = True
+            await asyncio.sleep(20)
+            return {node.name: set(node.map("writers")) for node in nodes}
+
+    with World(seed) as world:
+        seen = world.run_in(world.host("laptop"), run(), within=600)
+    meshes = {name: mesh_after(starts) for name, starts in histories.items()}
+    assert seen == {name: {other for other in meshes if meshes[other] == meshes[name]} for name in meshes}
+    warned = {name for name in meshes if f"{name} was last used with a secret" in caplog.text}
+    assert warned == {name for name in meshes if meshes[name].startswith("dropped")}

@@ -113,7 +113,7 @@ def read_remembered_secret(options: UpOptions, data: Path) -> str | None:
         # Without its secret, the node would take writes that no member sees.
         raise ControlError(
             f"the secret file of this node's last start cannot be found: {path}",
-            f"put it back, or give --secret-file or --pair. To start without a secret, delete {data / REMEMBERED}",
+            "put it back, or give --secret-file or --pair",
         )
     return read_secret(path)
 

@@ -58,6 +58,19 @@ def name_of(storage: Storage) -> str | None:
     return None if kept is None else MeshRecord.unpack(kept).name
 
 
+def without_secret(storage: Storage, open_mesh: Mesh) -> Mesh | None:
+    """Return the mesh of a node that is given no secret although ``storage`` has had one, or else None.
+
+    It keeps its id. So it meets the nodes that have dropped the same secret, and not those of unrelated programs.
+    """
+    kept = storage.get(META, KEY)
+    mesh_id = NO_LONGER_KNOWN if kept is None else MeshRecord.unpack(kept).ids[-1]
+    if mesh_id in (NO_LONGER_KNOWN, open_mesh.id):
+        return None
+    # A handshake does not cover the id, so only a key keeps the others out. No secret leads to this one.
+    return replace(open_mesh, id=mesh_id, proof_key=mesh_id * 2)
+
+
 def belong(storage: Storage, identity: Identity, mesh: Mesh, data: str, entropy: Callable[[int], bytes]) -> None:
     """Prepare ``storage``, from the directory ``data``, for use in ``mesh``.
 
