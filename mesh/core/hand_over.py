@@ -12,10 +12,15 @@ from typing import NamedTuple, Protocol
 
 from mesh.base.callbacks import log
 from mesh.core.extension import Context
+from mesh.core.runtime import Runtime
+from mesh.state.replica.logs.secret_change import META
+from mesh.transport.base import Storage
 
 # The hand-over gives up only after this many rounds without progress. One lost request can make a single round last
 # longer than ``patience_s``.
 IDLE_ROUNDS_MIN = 3
+SHORT_RUNS = b"short runs"  # in ``META``: how often the node has stopped during its search, with undelivered writes
+SHORT_RUNS_WARNED = 3  # a test's directory has fewer runs, and so gets no warning
 
 
 class Round(NamedTuple):
@@ -66,6 +71,24 @@ def report(left_behind: list[str]) -> None:
     """Log the one warning of a node that has stopped."""
     if left_behind:
         log.warning("this node stops, and %s", ". Also, ".join(left_behind))
+
+
+def count_short_run(runtime: Runtime, storage: Storage, data: str) -> None:
+    """Count a stop that does not wait for the search, and warn once if a script with a disk keeps doing that.
+
+    Waiting instead would slow every lone script, and deliver the data of short tests to the running app.
+    """
+    runs = int.from_bytes(storage.get(META, SHORT_RUNS) or b"") + 1
+    if runs > SHORT_RUNS_WARNED or not runtime.spaces.holders.written():
+        return
+    runtime.spaces.keep([(META, SHORT_RUNS, runs.to_bytes())])
+    if runs == SHORT_RUNS_WARNED:
+        log.warning(
+            "this node has stopped %d times before it could find a member, so its writes may be only in %s. To deliver "
+            "them, wait for node.space().ready() before it stops. If it has no mesh, pass discovery=False",
+            runs,
+            data,
+        )
 
 
 def fate(context: Context) -> str:

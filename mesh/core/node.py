@@ -34,7 +34,7 @@ from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
 from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
 from mesh.core.extension_calls import close_extension, has_data, open_extension, run_phase
-from mesh.core.hand_over import report
+from mesh.core.hand_over import count_short_run, report
 from mesh.core.handles import SharedState
 from mesh.core.known_addresses import Known, KnownAddresses
 from mesh.core.listening import is_listening_at, listen
@@ -505,6 +505,8 @@ class CoreNode(SharedState, Messenger, Membership):
         deadline = self._context.clock() + HAND_OVER_S
         if self._context.joining.awaits("writes") and any(map(has_data, self._extensions.values())):
             await self._context.catch_up()  # otherwise the node would assume that it is the last member
+        elif self._context.joining.awaits("first member") and self._data is not None and self._storage is not None:
+            count_short_run(self._runtime, self._storage, self._data)
         limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [extension for extension in self._extensions.values() if not extension.is_idle]
         await asyncio.gather(*(run_phase(extension, extension.hand_over, deadline, limit_s) for extension in busy))

@@ -180,3 +180,47 @@ def test_an_early_give_back_does_not_undo_a_later_take(caplog: pytest.LogCapture
         world.run_in(script, quota(script.node).take(3))
         world.run_for(2.0)
         assert quota(script.node).limit == 7 and "5 units" in caplog.text and "given back" in caplog.text
+
+
+@pytest.mark.parametrize("how", [{"open": True}, {"secret": "correct horse battery staple"}], ids=["open", "secret"])
+@pytest.mark.parametrize(
+    ("runs", "warned_at"),
+    [
+        ("write write write write write", [3]),
+        ("read read write read read write", [5]),
+        ("read read read read", []),
+        ("write write ready write write", []),
+        ("alone alone alone alone", []),
+    ],
+)
+def test_a_short_script_with_a_disk_delivers_its_writes_or_warns_once(
+    runs: str, warned_at: list[int], how: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def serve() -> None:
+        async with Node("server", data="server", **how) as node:
+            servers.append(node)
+            await asyncio.Future()
+
+    async def script(run: str) -> float:
+        began = asyncio.get_running_loop().time()
+        async with Node("script", data="script", discovery=run != "alone", **how) as node:
+            if run == "ready":
+                await node.space().ready()
+            if run != "read":
+                node.counter("n").increment()
+        return asyncio.get_running_loop().time() - began
+
+    servers: list[Node] = []
+    warned = []
+    with World(seed=1) as world:
+        world.host("server", serve)
+        host = world.host("laptop")
+        world.run_for(5)
+        for number, run in enumerate(runs.split(), 1):
+            caplog.clear()
+            took_s = world.run_in(host, script(run))
+            assert took_s < DISCOVERY_S / 2 or "ready" in runs
+            world.run_for(60)
+            warned += [number] * caplog.text.count("node.space().ready()")
+        assert servers[0].counter("n").value == (5 if "ready" in runs else 0)
+    assert warned == warned_at
