@@ -12,7 +12,8 @@ from __future__ import annotations
 import shlex
 import sys
 from collections import Counter
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -29,6 +30,36 @@ REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 REMARKS_PER_TEST = 5
 SEED_MAX = (1 << 64) - 1
 SEED = "gossamer_seed"  # the argument that is given each seed; ``sim.scenario`` uses the same name
+
+
+class _LibraryFinder:
+    """Imports the library from its bytecode, before pytest's import hook can compile it again to rewrite its asserts.
+
+    pytest does that to all packages in the wheel of a plugin, even with ``PYTEST_DONT_REWRITE`` in their docstrings.
+    """
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        package, *inner = name.split(".")
+        has_tests = "suite" in inner or "scenarios" in inner  # users see these asserts fail, and need the values
+        if package not in ("crdt", "mesh", "sim") or has_tests:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        if spec is None or spec.origin is None:
+            return None
+        is_ours = Path(spec.origin).is_relative_to(Path(__file__).parents[1] / package)  # a project may use that name
+        return spec if is_ours else None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    finder = _LibraryFinder()
+    sys.meta_path.insert(0, finder)
+
+    def remove_finder() -> None:
+        if finder in sys.meta_path:
+            sys.meta_path.remove(finder)
+
+    early_config.add_cleanup(remove_finder)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
