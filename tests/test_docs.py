@@ -452,7 +452,7 @@ def test_the_tills_of_the_quick_start_share_and_keep_their_table(tmp_path: Path)
 
 def test_the_quick_start(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for kind, text in blocks("docs/tutorials/quick-start.md"):
-        if kind != "python" or text.startswith("# till.py"):
+        if kind != "python" or text.startswith(("# till.py", "# cell.py", "# test_")):
             continue
         if "asyncio.run(" in text:
             _in_two_processes(text, tmp_path)

@@ -12,6 +12,7 @@ import pytest
 from gossamer import Node, StorageInUse
 from mesh.core.blocking import end
 from mesh.state.disk.sqlite import SqliteStorage
+from tests.lan.lan import eventually
 from tests.test_docs import blocks
 
 quiet = partial(Node, listen="127.0.0.1:0", discovery=False)
@@ -47,3 +48,19 @@ def test_the_manual_starts_one_node_for_all_requests(tmp_path: Path, monkeypatch
         assert module["node"]() is node
     finally:
         end(node)
+
+
+async def test_the_notebook_cell_of_the_manual_runs_twice_and_stores_while_the_loop_is_blocked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (code,) = [text for _, text in blocks("docs/tutorials/quick-start.md") if text.startswith("# cell.py")]
+    notebook: dict[str, Any] = {}
+    for _ in range(2):
+        exec(code.replace('secret_file="mesh.secret"', 'listen="127.0.0.1:0", discovery=False'), notebook)
+    log = tmp_path / "lab" / "state.db-wal"
+    try:
+        notebook["node"].register("result").set("a result of the long cell")
+        eventually(lambda: b"a result of the long cell" in log.read_bytes(), 60)
+    finally:
+        end(notebook["node"])

@@ -39,6 +39,6 @@ with World(seed=1) as world:
     app.kill()
     alone_s = world.run_in(laptop, suite("b"), within=600)
 print(
-    f"each node took {beside_s:.2f} s beside the app and {alone_s:.2f} s alone; the app's admin is {name!r}, members {members}"
+    f"each node took {beside_s:.2f} s beside the app and {alone_s:.2f} s alone; admin {name!r}, members {members}"
 )
 sys.exit(name != "real" or max(alone_s, beside_s) > 0.1)

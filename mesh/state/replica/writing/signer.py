@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from mesh.base.callbacks import log
 from mesh.base.state_config import StateConfig
 from mesh.state.disk.journal import Journal
-from mesh.transport.base import FRAME_BYTES_MAX, MILLISECOND, Env, Timer
+from mesh.transport.base import FRAME_BYTES_MAX, MILLISECOND, SECOND, Env, Timer
 
 BODY_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for header, stream name, signature and the array's own header
 BODY_BYTES_GOOD = 64 << 10  # enough to spread the signature's cost; a larger frame would delay other traffic
+LATE_NS = 5 * SECOND  # changes that wait this long for the event loop cause a warning
 
 
 class FrameBatcher:
@@ -33,6 +35,8 @@ class FrameBatcher:
         # After this pause the writer counts as idle. The loop would round the rest of the wait up to a millisecond.
         self._idle_ns = self._wait_ns - min(self._wait_ns, MILLISECOND) * 3 // 4
         self._timer: Timer | None = None
+        self._timer_due_ns = 0
+        self._has_warned = False
         self._taken_ns = -self._wait_ns  # when the last frame was closed
         self.items: list[bytes] = []
         self.bytes = self.count = self.first = self.hlc = 0
@@ -43,13 +47,15 @@ class FrameBatcher:
         It has ``count`` operations from the sequence number ``first``, and the hybrid logical timestamp ``hlc``.
         """
         size = len(item)
+        if self._timer is not None:
+            self._warn_if_late()
         if self.items and self.bytes + size > BODY_BYTES_MAX:
             self._close()
         if not self.items:
             self.first = first
             self.hlc = hlc
             if self._timer is None:
-                self._timer = self._env.call_at(self._due_ns(), self._on_time)
+                self._wake_at(self._due_ns())
         self.items.append(item)
         self.count += count
         self.bytes += size
@@ -60,13 +66,29 @@ class FrameBatcher:
         now = self._env.mono()
         return now if now - self._taken_ns >= self._idle_ns else self._taken_ns + self._wait_ns
 
+    def _wake_at(self, due_ns: int) -> None:
+        self._timer = self._env.call_at(due_ns, self._on_time)
+        self._timer_due_ns = due_ns
+
+    def _warn_if_late(self) -> None:
+        """Only the loop stores changes, and a long notebook cell without ``await`` keeps it from running."""
+        waited_ns = self._env.mono() - self._timer_due_ns
+        if waited_ns >= LATE_NS and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "writes have waited %d s for the event loop, and a crash meanwhile would lose them. Await "
+                "space.flush() during long work, or give the node its own thread: `with Node(…)`, without `async`",
+                waited_ns // SECOND,
+            )
+
     def _on_time(self) -> None:
         self._timer = None
         if not self.items:
             return
+        self._warn_if_late()
         due = self._taken_ns + self._behind_ns if self._journal.is_behind else self._due_ns()
         if due > self._env.mono():
-            self._timer = self._env.call_at(due, self._on_time)
+            self._wake_at(due)
         else:
             self._close()
 
