@@ -3,12 +3,15 @@
 A ``@scenario`` whose name begins with ``test`` is such a test, and so is any test that takes the ``world`` fixture. A
 failure prints the command that replays it, in the report of the test and again in the summary.
 
-pytest loads this in every project where gossamer is installed: it imports nothing of ours before a test takes a world,
-and touches no test that takes none.
+The fixture ``own_mesh`` keeps the real nodes of a test apart from a running app.
+
+pytest loads this in every project where gossamer is installed: it imports nothing of ours before a test takes one of
+its fixtures, and changes no test that takes none.
 """
 
 from __future__ import annotations
 
+import secrets
 import shlex
 import sys
 from collections import Counter
@@ -26,6 +29,8 @@ if TYPE_CHECKING:
 REPLAY = "replay"  # the title of a section
 FAULTS = "faults that took effect"  # a section with a line for each isolated world
 REMARKS = "simulator warnings and logged errors"  # the title of a section
+OUTSIDERS = "tests that have joined a running mesh"  # the title of a section
+OUTSIDERS_ADVICE = "Their writes and deletes reach its data. Use the fixture own_mesh, or discovery=False"
 REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 REMARKS_PER_TEST = 5
 SEED_MAX = (1 << 64) - 1
@@ -101,6 +106,8 @@ def _selected_seeds(config: pytest.Config) -> range | None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    # The other fixtures may start nodes, so it comes first, wherever the test names it.
+    metafunc.fixturenames.sort(key=lambda name: name != "own_mesh")
     if SEED not in metafunc.fixturenames:
         return
     seeds = _selected_seeds(metafunc.config)
@@ -134,6 +141,16 @@ def world(request: pytest.FixtureRequest, gossamer_seed: int) -> Iterator[World[
         made.close()
 
 
+@pytest.fixture
+def own_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the test's new nodes and clients a random mesh name instead of "default", also in its child processes."""
+    from mesh.base.own_mesh import VARIABLE
+
+    name = f"test-{secrets.token_hex(8)}"
+    monkeypatch.setenv(VARIABLE, name)
+    monkeypatch.setenv("GOSSAMER_MESH", name)  # for commands
+
+
 def _replay(item: pytest.Item) -> str | None:
     """Return the command that runs this test again with its seed, or None if it is not simulated."""
     parameters: dict[str, Any] = getattr(getattr(item, "callspec", None), "params", {})
@@ -160,6 +177,9 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if remarks is not None and remarks.RECENT_FAULTS:
         report.sections.append((FAULTS, "\n".join(" ".join(kinds) for kinds in remarks.RECENT_FAULTS)))
         remarks.RECENT_FAULTS.clear()
+    outsiders = sys.modules.get("mesh.core.outsiders")
+    if outsiders is not None and (found := outsiders.take_found()):
+        report.sections.append((OUTSIDERS, "\n".join(found)))
     line = _replay(item) if report.failed else None
     if line is not None:
         report.sections.append((REPLAY, line))
@@ -192,15 +212,23 @@ def _remarks(reports: Iterable[Any]) -> list[str]:
     return list(chain.from_iterable(by_test.values()))
 
 
+def _write_section(terminalreporter: Any, config: pytest.Config, title: str, lines: list[str]) -> None:
+    terminalreporter.section(title, yellow=True)
+    shown = lines if config.getoption("verbose") > 0 else lines[:REMARKS_MAX]
+    for line in shown:
+        terminalreporter.write_line(line)
+    if len(shown) < len(lines):
+        terminalreporter.write_line(f"and {len(lines) - len(shown)} more, which -v shows")
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     reports = [*chain.from_iterable(terminalreporter.stats.values())]
     if remarks := [*_remarks(reports), *_effects(reports)]:
-        terminalreporter.section(REMARKS, yellow=True)
-        shown = remarks if config.getoption("verbose") > 0 else remarks[:REMARKS_MAX]
-        for line in shown:
-            terminalreporter.write_line(line)
-        if len(shown) < len(remarks):
-            terminalreporter.write_line(f"and {len(remarks) - len(shown)} more, which -v shows")
+        _write_section(terminalreporter, config, REMARKS, remarks)
+    if joined := _sections(reports, OUTSIDERS):
+        met = [f"{test} has met {', '.join(dict.fromkeys(names))}" for test, names in joined.items()]
+        _write_section(terminalreporter, config, OUTSIDERS, met)
+        terminalreporter.write_line(OUTSIDERS_ADVICE)
     if lines := _sections(reports, REPLAY):
         terminalreporter.section("commands to replay the failures")
         for first, *more in map(dict.fromkeys, lines.values()):

@@ -95,7 +95,7 @@ class Client(Work):
         if join is None:
             self._locate: Locate = local_node.LocalNode(None if data is None else Path(data).expanduser(), mesh)
         elif data is None:
-            self._locate = locate_by_address(_places(join), mesh, secret, invited)
+            self._locate = locate_by_address(_places(join), mesh, secret, invited, env)
         else:
             raise ValueError("join=… names a member anywhere, and data=… a node on this machine: give one of them")
         self._name = name or host_name()

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from crdt.core.blocks import BlockCache
-from gossamer.pytest_plugin import REMARKS
+from gossamer.pytest_plugin import OUTSIDERS, REMARKS
 from tests import inside, skips, tiers
 from tests.spinning import spins  # noqa: F401 - a fixture of every test
 
@@ -131,10 +131,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item):
-    """Many tests cause errors on purpose. So the simulator's remarks are shown only for a failure, or with ``-v``."""
+    """Many tests cause errors and meet other processes on purpose. So that is shown only for a failure, or with -v."""
     report = yield
     if not report.failed and item.config.option.verbose < 0:
-        report.sections = [(title, text) for title, text in report.sections if title != REMARKS]
+        report.sections = [(title, text) for title, text in report.sections if title not in (REMARKS, OUTSIDERS)]
     return report
 
 

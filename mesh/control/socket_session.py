@@ -27,9 +27,7 @@ _EMBEDDED = (
     "if it is part of a program, write Node(..., extensions=[gossamer.ControlSocket]), or use --join HOST:PORT "
     "where the command has that option. If it is starting or stopping, try again"
 )
-_UNKNOWN_OUTCOME = (
-    "the command may or may not have taken effect; check the node's output, and start it again"
-)
+_UNKNOWN_OUTCOME = "the command may or may not have taken effect; check the node's output, and start it again"
 
 
 def frame(raw: bytes) -> bytes:

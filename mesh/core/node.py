@@ -25,6 +25,7 @@ from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
 from mesh.base.machines import check_machine, machine_from
 from mesh.base.own_loop import check_home
+from mesh.base.own_mesh import own_mesh
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED, suite_of
 from mesh.base.waits import wait_for_event
@@ -40,6 +41,7 @@ from mesh.core.known_addresses import Known, KnownAddresses
 from mesh.core.listening import is_listening_at, listen
 from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
+from mesh.core.outsiders import watch_under_pytest
 from mesh.core.release import Release, keeping_at_start
 from mesh.core.runtime import Runtime
 from mesh.core.search import Search
@@ -284,7 +286,7 @@ class CoreNode(SharedState, Messenger, Membership):
         opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)
         storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)
         if self._mesh_name is DEFAULT_MESH:
-            self._mesh_name = name_of(storage) or DEFAULT_MESH
+            self._mesh_name = name_of(storage) or own_mesh(self._given_env) or DEFAULT_MESH
         mesh = await offloaded(env, partial(admission, self._mesh_name, secret=self._secret, open=self._secret is None))
         identity = Identity(env.load_seed(self._data), env.suite)
         self._id = identity.id
@@ -334,6 +336,8 @@ class CoreNode(SharedState, Messenger, Membership):
         opened.callback(report, runtime.left_behind)
         opened.push_async_callback(runtime.close, leave=False)
         await runtime.open()
+        if self._given_env is None and SIMULATED.get() is None:
+            watch_under_pytest(runtime, has_seeds=self._join_options.has_seeds)
 
         listener = await listen(
             env.transport,

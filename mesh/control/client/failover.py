@@ -13,6 +13,7 @@ import msgspec
 
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import Closed, MeshError
+from mesh.base.own_mesh import own_mesh
 from mesh.base.urls.url import Url
 from mesh.base.waits import wait_for_event
 from mesh.control.client.dialing import REMEDIES, Failure, dial_any
@@ -67,12 +68,16 @@ _ACTIVE: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
 def locate_by_address(
-    given: tuple[str | Source, ...], mesh: str | None, secret: str | bytes | None, invite: Invite | None = None
+    given: tuple[str | Source, ...],
+    mesh: str | None,
+    secret: str | bytes | None,
+    invite: Invite | None = None,
+    env: Env | None = None,
 ) -> Locate:
     """Return a locator for the given addresses. Raises ``ValueError`` or ``TypeError`` for an invalid argument."""
     if not given:
         raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')
-    admission(name := mesh or "default", secret=None, open=True)  # checks the name
+    admission(mesh or "default", secret=None, open=True)  # checks the name
     if secret is not None and not spelled(secret):
         raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
     if invite is not None:
@@ -80,7 +85,7 @@ def locate_by_address(
         if invite.is_for_replicas:
             raise ValueError("an invitation for replicas admits only nodes; clients can share one without --replicas")
         return lambda: (InvitedMesh.of(invite, secret), given)
-    return lambda: (admission(name, secret=secret, open=secret is None), given)
+    return lambda: (admission(mesh or own_mesh(env) or "default", secret=secret, open=secret is None), given)
 
 
 @dataclass(slots=True)

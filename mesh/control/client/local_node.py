@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from mesh.base.own_mesh import own_mesh
 from mesh.base.pinned_path import PinnedPath
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.invited_mesh import InvitedMesh
@@ -24,10 +25,12 @@ class LocalNode:
         self._directory: PinnedPath | None = None  # once a node was found there, so that it is found after os.chdir
 
     def __call__(self) -> tuple[Mesh, tuple[str, ...]]:
+        if self._data is None:
+            return locate(None, self._mesh or own_mesh())
         if self._directory is not None:
             return locate(self._directory(), self._mesh)
         found = locate(self._data, self._mesh)
-        if self._data is not None and is_running(self._data):
+        if is_running(self._data):
             self._directory = PinnedPath(self._data)
         return found
 

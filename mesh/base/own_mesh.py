@@ -1,0 +1,14 @@
+"""The name of the mesh that the pytest fixture ``own_mesh`` gives to the new nodes and clients of a test."""
+
+from __future__ import annotations
+
+import os
+
+from mesh.base.simulated_process import SIMULATED
+
+VARIABLE = "_GOSSAMER_OWN_MESH"  # in the environment, so that the test's child processes inherit it
+
+
+def own_mesh(env: object = None) -> str | None:
+    """Return that name for a node or client with this ``env=``. A simulated one has none, so its seed repeats."""
+    return os.environ.get(VARIABLE) if env is None and SIMULATED.get() is None else None

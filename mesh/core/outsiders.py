@@ -1,0 +1,37 @@
+"""Notices when a test's node has discovered a node of another process, such as the developer's running app."""
+
+from __future__ import annotations
+
+import sys
+
+from mesh.base.own_mesh import own_mesh
+from mesh.core.runtime import Runtime
+from mesh.transport.bounded_dict import BoundedDict
+from mesh.transport.identity import NodeId
+
+NODES_MAX = 65_536  # the oldest are forgotten
+
+_STARTED: BoundedDict[NodeId, None] = BoundedDict(NODES_MAX)  # the real nodes of this process
+_FOUND: BoundedDict[NodeId, str] = BoundedDict(NODES_MAX)  # with their names
+
+
+def watch_under_pytest(runtime: Runtime, *, has_seeds: bool) -> None:
+    """Record each member with a disk that a real node meets, unless the test has asked for that mesh."""
+    if "gossamer.pytest_plugin" not in sys.modules:
+        return
+    _STARTED[runtime.identity.id] = None
+    if has_seeds or runtime.mesh.name == own_mesh():
+        return
+
+    def look() -> None:
+        for member in runtime.stack.swim.table:
+            record = member.record
+            if member.state.is_present and record.durable and record.node not in _STARTED:
+                _FOUND[record.node] = record.name
+
+    runtime.on_members.add(look)
+
+
+def take_found() -> list[str]:
+    """Return the names of the members that were recorded since the last call. Nodes may run on other threads."""
+    return [_FOUND.pop(node) for node in [*_FOUND]]

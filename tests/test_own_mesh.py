@@ -1,0 +1,106 @@
+"""A user's tests stay apart from the running app with ``own_mesh``, and are named in pytest's summary without it."""
+
+import subprocess
+import sys
+import uuid
+
+import pytest
+
+from gossamer import Node
+from tests.test_docs import blocks, environment
+
+pytestmark = pytest.mark.posix
+
+APART = """
+import json, subprocess, sys
+import pytest
+from gossamer import Client, ControlSocket, Node
+from gossamer.sim import World
+
+CHILD = "from gossamer import Node\\nwith Node(secret=SECRET, alone=False) as node: node.space().ready(); "
+names = set()
+
+@pytest.fixture
+def node(tmp_path):
+    with Node(data=tmp_path / "data", secret=SECRET, extensions=[ControlSocket]) as node:
+        node.space().ready()
+        yield node
+
+@pytest.mark.parametrize("turn", range(2))
+def test_each_test_has_a_new_mesh(turn, node, own_mesh):
+    assert node.mesh_name not in {"default", *names}
+    names.add(node.mesh_name)
+    assert node.counter("n").value == 0
+    node.counter("n").increment(100)
+
+def test_children_clients_and_commands_reach_its_node(node, own_mesh, tmp_path):
+    child = f"SECRET = {SECRET!r}\\n{CHILD}node.counter('n').increment(); node.space().confirm(disks=1)"
+    subprocess.run([sys.executable, "-c", child], check=True)
+    assert node.counter("n").value == 1
+    with Client(node.addresses, secret=SECRET) as client:
+        assert [member.id for member in client.members() if member.state == "alive"] == [node.id]
+    (tmp_path / "secret").touch(0o600)
+    (tmp_path / "secret").write_text(SECRET)
+    command = ["get", "n", "--json", "--join", node.addresses[0], "--secret-file", tmp_path / "secret"]
+    assert "1" in subprocess.check_output([sys.executable, "-m", "gossamer", *command], text=True)
+
+def test_a_simulated_mesh_keeps_its_name(own_mesh):
+    async def use():
+        async with Node(secret="a secret") as node, Client(node.addresses, secret="a secret"):
+            return node.mesh_name
+
+    with World(1) as world:
+        assert world.spawn(1)[0].node.mesh_name == "default"
+        assert world.run_in(world.host("host"), use()) == "default"
+"""
+
+JOINED = """
+from gossamer import Node
+
+def test_with_discovery(tmp_path):
+    with Node("first", data=tmp_path / "1", secret=SECRET) as node, Node("second", data=tmp_path / "2", secret=SECRET):
+        node.wait_for_members(3, timeout=60)
+
+def test_with_an_address(tmp_path):
+    with Node(data=tmp_path, secret=SECRET, bootstrap=ADDRESSES) as node:
+        node.wait_for_members(2, timeout=60)
+
+def test_without_discovery(tmp_path):
+    with Node(data=tmp_path, secret=SECRET, discovery=False) as node:
+        node.space().ready()
+"""
+
+
+@pytest.fixture
+def app(tmp_path):
+    secret = uuid.uuid4().hex
+    with Node("the-app", data=tmp_path / "app", secret=secret) as node:
+        node.counter("n").increment()
+        yield node, f"SECRET = {secret!r}\nADDRESSES = {node.addresses!r}\n"
+
+
+def run_pytest(text, folder, *options):
+    (folder / "test_theirs.py").write_text(text)
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "sim.pytest_plugin", "test_theirs.py", *options]
+    done = subprocess.run(command, cwd=folder, env=environment(), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_with_the_fixture_tests_meet_only_their_own_nodes(app, tmp_path):
+    node, constants = app
+    (manual,) = [text for _, text in blocks("docs/tutorials/quick-start.md") if text.startswith("# test_")]
+    output = run_pytest(constants + APART + manual, tmp_path)
+    assert "5 passed" in output
+    assert "has met" not in output
+    assert node.counter("n").value == 1
+    assert len(node.members()) == 1
+
+
+@pytest.mark.parametrize("options", [["-p", "no:logging"], ["-p", "xdist", "-n", "1"]], ids=["plain", "xdist"])
+def test_without_it_the_summary_names_a_test_that_has_discovered_the_app(options, app, tmp_path):
+    _, constants = app
+    output = run_pytest(constants + JOINED, tmp_path, "-W", "error::UserWarning", *options)
+    met = [line for line in output.splitlines() if " has met " in line]
+    assert met == ["test_theirs.py::test_with_discovery has met the-app"]
+    assert "own_mesh" in output
