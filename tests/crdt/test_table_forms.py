@@ -6,10 +6,11 @@ from dataclasses import astuple, dataclass, field, make_dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import count
+from random import Random
 from typing import Annotated, Literal
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from gossamer.crdt import Counter, Document, FieldChange, InvalidValue, RecordChange, Text
@@ -48,8 +49,9 @@ def assert_merged(name, base, new, before, after):
         assert Bag(before) - Bag(base) <= Bag(after) and Bag(new) - Bag(base) <= Bag(after)
         assert Bag(after) <= Bag(before) + (Bag(new) - Bag(base))
     elif name == "items":
-        base, new, before, after = ({item.name for item in items} for items in (base, new, before, after))
-        assert after == (before - (base - new)) | (new - base)
+        # Two items can have one name, so the difference may add a name that ``base`` has too.
+        base, new, before, after = (Bag(item.name for item in items) for items in (base, new, before, after))
+        assert after.keys() == (before.keys() - (base.keys() - new.keys())) | (new - base).keys()
     elif name in ("stock", "groups"):
         for key in base.keys() | new.keys() | before.keys():
             if base.get(key) == new.get(key):
@@ -85,6 +87,7 @@ def test_save_writes_the_difference_and_nothing_else(rng, by_snapshot):
 
 @some
 @given(randoms, st.booleans())
+@example(Random(70969), False)  # it restores one of two items with the same name, after the other was deleted
 def test_revert_undoes_one_change_and_keeps_newer_values(rng, by_snapshot):
     replicas = replicas_of(rng)
     numbers = count(1)
