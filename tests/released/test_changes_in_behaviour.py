@@ -14,7 +14,13 @@ pytestmark = pytest.mark.released
 NEAREST = sorted(HERE.glob("nearest/*.py"))
 FIXED = sorted(HERE.glob("fixed/*.py"))
 # A program with one of these words in its name needs that optional module.
-MODULES = {"dask": "distributed", "django": "django", "gevent": "gevent", "kafka": "confluent_kafka"}
+MODULES = {
+    "dask": "distributed",
+    "django": "django",
+    "gevent": "gevent",
+    "kafka": "confluent_kafka",
+    "uvloop": "uvloop",
+}
 
 
 def run_program(python, program, folder):

@@ -138,7 +138,8 @@ class CommandGuard:
             return NOT_FOUND if code == errno.ENOENT else NOT_EXECUTABLE
         self._pid = process.pid
         process.returncode = 0  # so that ``Popen`` leaves the exit code to ``_reap``
-        os.setpgid(0, 0)  # the command stays in the job of the terminal; Ctrl-Z must not stop its guard
+        if os.getpgrp() != os.getpid():  # the leader of a session has its own group, and may not call this
+            os.setpgid(0, 0)  # the command stays in the job of the terminal; Ctrl-Z must not stop its guard
         while self._reap():
             if self._ending_at == inf and (self._code is not None or not self._inputs):
                 self._terminate()

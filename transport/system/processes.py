@@ -114,8 +114,9 @@ class ProcessTree:
             guard += [str(theirs.fileno()), "inf", str(_TREE_NOTICE_S)]
             with theirs, ExitStack() as on_failure:
                 on_failure.enter_context(ours)
+                # A group would be enough against Ctrl-C, but uvloop refuses ``process_group``.
                 tree.process = await asyncio.create_subprocess_exec(
-                    *guard, *command, pass_fds=[theirs.fileno()], process_group=0, **options
+                    *guard, *command, pass_fds=[theirs.fileno()], start_new_session=True, **options
                 )
                 on_failure.pop_all()
             tree._begin_end = ours.close

@@ -123,8 +123,12 @@ class Machine(Extension):
                 _working_folder(launch["sources"]) as cluster.working,
             ):
                 await self._run_workers(cluster, msgspec.msgpack.encode(launch), folder, cluster.working.path)
-        except (_LeftOut, MeshError, OSError) as error:
-            cluster.problem = str(error) or type(error).__name__
+        except Exception as error:  # whatever it is, the caller waits for an answer
+            if isinstance(error, _LeftOut | MeshError | OSError):
+                cluster.problem = str(error) or type(error).__name__
+            else:
+                log.exception("starting Dask workers failed")
+                cluster.problem = f"starting its workers failed with {error!r}: see its log"
             cluster.decided.set()
             if cluster.processes is not None:
                 await asyncio.sleep(FAILED_START_PAUSE_S)

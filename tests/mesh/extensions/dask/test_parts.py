@@ -1,6 +1,7 @@
 """The parts of the extension that need neither Dask nor a cluster."""
 
 import io
+import os
 import subprocess
 import sys
 from zipfile import ZipFile
@@ -12,6 +13,7 @@ from gossamer import AnswerLost
 from gossamer.sim import World
 from mesh.extensions.dask import machine, network, protocol, sources
 from mesh.extensions.dask.certificate import new_credentials
+from mesh.transport.system.processes import ProcessTree
 from tests.mesh.extensions.dask.lab import write_files
 
 MACHINE_WITHOUT_DASK = """
@@ -81,3 +83,36 @@ def test_a_machine_asks_again_for_a_while_when_its_link_to_the_caller_closes(mon
         order = protocol.Order("one", "", "", 0, 0)
         status = world.run(desk.node.request(worker.name, protocol.START, order, timeout=50))
         assert problem in status["problem"]
+
+
+@pytest.mark.parametrize("error", [ValueError("unexpected kwargs"), NotImplementedError(), OSError("no space")])
+@pytest.mark.parametrize("place", ["_negotiate", "_run_workers"])
+def test_any_failure_of_a_start_is_the_answer_to_the_caller(monkeypatch, tmp_path, place, error):
+    async def negotiate(*_):
+        return {"sources": sources.pack([], tmp_path)}
+
+    async def fail(*_):
+        raise error
+
+    monkeypatch.setattr(machine.Machine, "_negotiate", negotiate)
+    monkeypatch.setattr(machine.Machine, place, fail)
+    monkeypatch.setattr(protocol, "require_closed_mesh", lambda context: None)
+    with World(seed=1) as world:
+        desk, worker = world.spawn(2)
+        worker.node.add(machine.agent)
+        world.run_for(3)
+        order = protocol.Order("one", "", "", 0, 0)
+        status = world.run(desk.node.request(worker.name, protocol.START, order, timeout=1))
+        assert ("no space" if isinstance(error, OSError) else repr(error)) in status["problem"]
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("library", ["asyncio", "uvloop"])
+def test_a_tree_of_processes_runs_and_ends_on_each_event_loop(library):
+    async def run():
+        tree = await ProcessTree.start("sh", "-c", "sleep 3600 & echo $$; wait", stdout=subprocess.PIPE)
+        assert os.getpgid(int(await tree.process.stdout.readline())) != os.getpgrp(), "Ctrl-C would reach it"
+        await tree.end()
+        assert await tree.process.stdout.read() == b"", "each process holds the pipe"
+
+    pytest.importorskip(library).run(run())
