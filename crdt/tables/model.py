@@ -349,7 +349,12 @@ def _as_value(plain: Any) -> Value:
 
 
 def has_int_keys(form: Form) -> bool:
-    return form.kind == "dict" and isinstance(form.parts[0].cls, type) and issubclass(form.parts[0].cls, int)
+    if form.kind != "dict":
+        return False
+    keys = form.parts[0]
+    if isinstance(keys.cls, type) and issubclass(keys.cls, int):
+        return True
+    return {type(choice.value if isinstance(choice, Enum) else choice) for choice in keys.choices} == {int}
 
 
 def _forbids_unknown(form: Form) -> bool:
