@@ -6,6 +6,8 @@ import inspect
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import date, datetime
+from functools import partial
 from typing import Any, TypeAlias
 
 import msgspec
@@ -16,12 +18,22 @@ from crdt.typed.plain import SCALARS
 
 Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
 
+# What pydantic's constrained types hold, by their names. Their forms have no class.
+_CONSTRAINED = {
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+}
+
 
 def build_custom(cls: Any, value: Any, build: Build) -> Any:
     """Build a type that msgspec does not know: a pydantic model, or a type that is stored as text."""
     if not is_model(cls):
         return cls(msgspec.convert(value, str))
     form, options = _reading(cls)
+    if (dated := _form_with_date_union(cls)) is not None:
+        # From text, pydantic would take a date for midnight, or midnight for a date.
+        with suppress(ValueError, TypeError, AttributeError):  # a validator may expect the text
+            return cls.model_validate(_by_alias(dated, value, converts_dates=True), **options)
     if form is not None:
         value = _by_alias(form, value)
     try:
@@ -95,20 +107,36 @@ def _renamed(cls: Any) -> dict[str, str | None]:
     return renamed
 
 
-def _by_alias(form: Form, value: Any) -> Any:
-    """``value`` with the keys that the models in it read."""
+def is_date_union(form: Form) -> bool:
+    """Whether ``form`` takes both dates and datetimes, and no other text."""
+    classes = {part.cls or _CONSTRAINED.get(getattr(part.annotation, "__name__", "")) for part in form.parts}
+    return form.kind == "union" and {date, datetime} <= classes and str not in classes
+
+
+@cached
+def _form_with_date_union(cls: Any) -> Form | None:
+    forms = forms_of(cls)
+    return forms[0] if any(map(is_date_union, forms)) else None
+
+
+def _by_alias(form: Form, value: Any, converts_dates: bool = False) -> Any:
+    """``value`` with the keys that the models in it read. ``converts_dates``: and with objects in its date unions."""
+    if converts_dates and isinstance(value, str) and is_date_union(form):
+        with suppress(ValueError):
+            return msgspec.convert(value, datetime if "T" in value else date)
+    if getattr(form.cls, "__pydantic_root_model__", False):
+        return _by_alias(form.fields[0].form, value, converts_dates)
     if type(value) in SCALARS:
         return value
+    convert = partial(_by_alias, converts_dates=converts_dates)
     if form.kind == "union":
         options = [option for option in form.parts if _may_hold(option, value)]
-        return _by_alias(options[0], value) if len(options) == 1 else value
-    if getattr(form.cls, "__pydantic_root_model__", False):
-        return _by_alias(form.fields[0].form, value)
+        return convert(options[0], value) if len(options) == 1 else value
     if isinstance(value, list | tuple) and form.kind in ("list", "tuple", "structure"):
         parts = form.parts * len(value) if form.kind == "list" else form.parts
-        return type(value)(map(_by_alias, parts, value)) if len(parts) == len(value) else value
+        return type(value)(map(convert, parts, value)) if len(parts) == len(value) else value
     if isinstance(value, dict) and form.kind == "dict":
-        return {key: _by_alias(form.parts[1], entry) for key, entry in value.items()}
+        return {convert(form.parts[0], key): convert(form.parts[1], entry) for key, entry in value.items()}
     if not isinstance(value, dict) or form.kind not in ("model", "structure"):
         return value
     renamed = _renamed(form.cls) if form.kind == "model" else {}
@@ -125,7 +153,7 @@ def _by_alias(form: Form, value: Any) -> Any:
         if new_key is None and key in renamed:
             continue  # a computed field, which the model does not read
         part = forms.get(keys.get(new_key or key, key))
-        found[new_key] = entry if part is None else _by_alias(part, entry)
+        found[new_key] = entry if part is None else convert(part, entry)
     return found
 
 

@@ -25,10 +25,12 @@ from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import OutlinedModel
 from crdt.typed.custom import is_registered
 from crdt.typed.fields import TYPES_CACHED, factories_of
+from crdt.typed.models import is_date_union
 
 VERSION = b"2"  # raise it when the rows of an index change, or the rules by which records are read
 # Added for a model with a registered date or UUID. Only their keys differ from 0.6, so other indexes stay valid.
 REGISTERED_VERSION = b".1"
+DATE_UNION_VERSION = b".2"  # the same for ``date | datetime``, where 0.7 could read one as the other
 OWN_PACKAGES = ("gossamer", "crdt", "mesh", "sim")
 LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
 
@@ -57,6 +59,8 @@ def definition_of(model: PlainModel) -> bytes:
     version = VERSION
     if any(is_registered(cls) and issubclass(cls, date | UUID) for cls in classes):
         version += REGISTERED_VERSION
+    if any(map(is_date_union, model.all_forms)):
+        version += DATE_UNION_VERSION
     return hashlib.sha256(version + outline.encode() + b"".join(sorted(sources.digests.values()))).digest()
 
 

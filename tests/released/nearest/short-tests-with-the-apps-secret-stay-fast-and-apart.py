@@ -38,7 +38,5 @@ with World(seed=1) as world:
     name, members = users["admin"].name, len(app.node.members())
     app.kill()
     alone_s = world.run_in(laptop, suite("b"), within=600)
-print(
-    f"each node took {beside_s:.2f} s beside the app and {alone_s:.2f} s alone; admin {name!r}, members {members}"
-)
+print(f"each node took {beside_s:.2f} s beside the app and {alone_s:.2f} s alone; admin {name!r}, members {members}")
 sys.exit(name != "real" or max(alone_s, beside_s) > 0.1)
