@@ -570,3 +570,56 @@ def test_only_one_folder_knows_the_operating_system() -> None:
 def test_code_for_one_system_is_found(source: str, tmp_path: Path) -> None:
     (tmp_path / "module.py").write_text(source)
     assert not_portable(tmp_path / "module.py")
+
+
+# What a guess at the programmer's meaning is made from: frames, source, bytecode and reference counts.
+INTROSPECTION = re.compile(
+    r"""(ast|dis|linecache|opcode|tokenize)(\..*)?|sys\.(_getframe\w*|_current_frames|getrefcount|settrace|setprofile)
+    |gc\.get_(referrers|referents|objects)|traceback\.(walk_\w+|extract_stack)
+    |inspect\.(stack|trace|currentframe|findsource|get(source\w*|\w*frame\w*|closurevars|\w+locals))
+    |.*\.(f_(back|code|globals|lasti|lineno|locals)|(cr|gi|ag|tb)_frame|__code__|co_(code|consts|names))""",
+    re.VERBOSE,
+)
+
+# Each guess is a promise for good. So remove files from this list, and add none. The simulator is exempt.
+INTROSPECTING = (
+    "crdt/compat/__init__.py",
+    "crdt/typed/packing.py",
+    "crdt/typed/plain.py",
+    "mesh/base/tracebacks.py",
+    "mesh/cli/output/logs.py",
+    "mesh/cli/process/stopping.py",
+    "mesh/compat/agent_node.py",
+    "mesh/compat/references.py",
+    "mesh/core/dropped_calls.py",
+    "mesh/core/function_threads.py",
+    "mesh/extensions/agents/fingerprints.py",
+    "mesh/extensions/blobs/sources.py",
+    "mesh/extensions/mcp/transports.py",
+    "mesh/extensions/tasks/execution/call_sites.py",
+    "mesh/extensions/tasks/execution/context.py",
+    "mesh/extensions/tasks/execution/forgotten.py",
+    "mesh/extensions/tasks/execution/names.py",
+    "mesh/extensions/tasks/execution/run.py",
+    "mesh/extensions/tasks/execution/tracebacks.py",
+    "mesh/messaging/calls/registry.py",
+    "mesh/state/disk/index_definition.py",
+    "transport/system/program_end.py",
+)
+
+
+def introspects(path: Path) -> bool:
+    return any(INTROSPECTION.fullmatch(name) for _, name in (*imports(path), *uses(path)))
+
+
+def test_only_the_listed_files_read_frames_source_bytecode_or_reference_counts() -> None:
+    checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")} - {*sources("gossamer/bench/*")}
+    assert {path.relative_to(ROOT).as_posix() for path in checked if introspects(path)} == {*INTROSPECTING}
+
+
+@pytest.mark.parametrize(
+    "source", ["import dis", "from sys import getrefcount", "inspect.getsource(f)", "task.get_coro().cr_frame"]
+)
+def test_introspection_is_found(source: str, tmp_path: Path) -> None:
+    (tmp_path / "module.py").write_text(source)
+    assert introspects(tmp_path / "module.py")
