@@ -1,0 +1,58 @@
+"""Since the previous release there are only corrections, each with its two programs, and options."""
+
+import re
+
+import pytest
+
+from tests.released.checks import HERE, RELEASES
+from tests.test_docs import ROOT
+
+INTRODUCTION = "This release corrects wrong results, and adds options. Nothing else has changed."
+PROGRAMS = re.compile(r"- .* <!-- (?P<fixed>[\w.-]+), (?P<nearest>[\w.-]+) -->")
+
+
+def problems(section):
+    """Yield each line that is neither a correction with two programs, nor an option with its name."""
+    kind = None
+    for line in filter(None, section.splitlines()):
+        if line in ("### Corrections", "### Options"):
+            kind = line
+        elif kind == "### Corrections":
+            named = PROGRAMS.fullmatch(line)
+            if not named or not all(
+                (HERE / folder / f"{name}.py").exists() for folder, name in named.groupdict().items()
+            ):
+                yield line
+        elif not (re.fullmatch(r"- .*`.+`.*", line) if kind == "### Options" else line == INTRODUCTION):
+            yield line
+
+
+def newest_section():
+    page = (ROOT / "docs/reference/changes.md").read_text(encoding="utf-8")
+    _, first, *_ = page.split("\n## ")
+    title, _, section = first.partition("\n")
+    assert title == f"From {RELEASES[-1].name}"
+    return section
+
+
+def test_each_change_is_a_correction_or_an_option():
+    assert [*problems(newest_section())] == []
+
+
+def test_each_program_that_shows_a_fault_belongs_to_a_listed_correction():
+    listed = {found["fixed"] for found in PROGRAMS.finditer(newest_section())}
+    assert listed == {program.stem for program in HERE.glob("fixed/*.py")}
+
+
+@pytest.mark.parametrize(
+    "section",
+    [
+        "These design changes cannot be turned off:",
+        "### Options\n### Design changes",
+        "### Options\n- A job waits longer.",
+        "### Corrections\n- A job waits longer.",
+        "### Corrections\n- A job waits longer. <!-- no-such-program, call-gets-a-late-slot -->",
+    ],
+)
+def test_a_third_kind_of_change_is_refused(section):
+    assert [*problems(section)] == section.splitlines()[-1:]
