@@ -304,8 +304,8 @@ class Node(CoreNode, Work):
 
         Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. The other
         members are then in FILE.partial. One that has left after handing over all its data is not needed. If
-        ``file`` has that member, it is kept as FILE.previous. With invitations, ``all`` raises ``AccessDenied``
-        unless this node has the role admin.
+        ``file`` has such a member, a skipped one, or one that was replaced by a node with under half its data, it is
+        kept as FILE.previous. With invitations, ``all`` raises ``AccessDenied`` unless this node has the role admin.
         """
         require("backup", "node.backup()")
         from mesh.extensions.backup.collect import write_backup

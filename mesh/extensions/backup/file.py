@@ -165,7 +165,7 @@ class BackupWriter:
 
     ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it. If members
     are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``. If ``path`` has a
-    member that has left since, or one that has lost data since, it becomes PATH.previous.
+    member that has since left, lost data, or been skipped or replaced by a much smaller one, it becomes PATH.previous.
 
     An encrypted backup replaces no file. Without the private key, it cannot tell whether that file has more.
     """
@@ -237,31 +237,38 @@ class BackupWriter:
     def _keep_previous(self) -> None:
         """Keep the file that is about to be replaced, if it has data that the new one lacks.
 
-        A member that has left may have run since without reaching the others. No node can know that, so the last
-        file that has the member is not destroyed.
+        A member that has left may have run since without reaching the others, and a skipped one may be dead. No node
+        can know that, so the last file that has the member is not destroyed.
         """
-        left = self._backup.left
-        included = {member.id for member in self._backup.members}
-        damaged = {member.id for member in self._backup.members if member.damaged_records}
-        earlier = _members_in(self._path) if left or damaged else ()
+        backup = self._backup
+        damaged = {member.id for member in backup.members if member.damaged_records}
+        earlier = _manifest_of(self._path)
         previous = self._path.with_name(self._path.name + PREVIOUS)
         if earlier is None:
-            previous = _unused_name(previous)
-            replace(self._path, previous)
-            log.warning("the previous backup is encrypted, and may have data that this lacks. It is now %s", previous)
+            if backup.left or backup.skipped or damaged:
+                previous = _unused_name(previous)
+                replace(self._path, previous)
+                log.warning("the previous backup is encrypted or unreadable, and may have more. It is now %s", previous)
             return
-        omitted = [member.name for member in earlier if member.name in left and member.id not in included]
-        was_complete = bool(earlier) and not any(member.damaged_records for member in earlier)
-        has_new_loss = any(member.id in damaged and not member.damaged_records for member in earlier)
-        # A file that lacks data itself must not take the place of the last complete one.
-        if previous.exists() and not was_complete:
-            previous = previous.with_name(f"{previous.name}-{self._backup.created:%Y%m%d-%H%M%S}")
-        if omitted or has_new_loss:
-            replace(self._path, previous)
+        excused = (*backup.left, *backup.skipped)
+        absent = _absent_members(earlier, backup)
+        omitted = [member.name for member in absent if member.name in excused or _has_shrunk(member, earlier, backup)]
+        has_new_loss = any(member.id in damaged and not member.damaged_records for member in earlier.members)
+        if not (omitted or has_new_loss):
+            return
+        if previous.exists():
+            dated = _unused_name(previous.with_name(f"{previous.name}-{backup.created:%Y%m%d-%H%M%S}"))
+            if any(member.damaged_records for member in earlier.members):
+                # A file that lacks data itself must not take the place of the last complete one.
+                previous = dated
+            elif _has_only_copy(previous, earlier, backup):
+                replace(previous, dated)
+                log.warning("%s may have the only copy of a member, so it is now %s", previous, dated)
+        replace(self._path, previous)
         if omitted:
             log.warning(
-                "this backup lacks members that the previous one has, since they have left: %s. That file is now %s. "
-                "If one of them has run since it left, start it, and back up again",
+                "this backup lacks members that were skipped, were replaced by much smaller ones, or have left: %s. "
+                "The one before it is now %s. If one of them has run since it left, start it, and back up again",
                 ", ".join(omitted),
                 previous,
             )
@@ -359,16 +366,39 @@ def _unused_name(path: Path) -> Path:
     return next(other for other in numbered if not other.exists())
 
 
-def _members_in(path: Path) -> tuple[BackupMember, ...] | None:
-    """Return the members in a backup's manifest, unverified, or ``None`` if it is encrypted. Other files have none."""
+def _manifest_of(path: Path) -> Backup | None:
+    """Return a backup's manifest, unverified, or None if it is encrypted or unreadable. Other files have no members."""
     try:
         with path.open("rb") as file:
             if is_encrypted(file):
                 return None
         with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
-            return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup).members
-    except (FileNotFoundError, zipfile.BadZipFile, KeyError, msgspec.MsgspecError):
-        return ()
+            return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup)
+    except PermissionError:
+        return None
+    except Exception:  # noqa: BLE001 - ``zipfile`` reports damage in many ways, and none may prevent a new backup
+        return Backup(now(), ())
+
+
+def _absent_members(backup: Backup, *others: Backup) -> list[BackupMember]:
+    """Return the members of ``backup`` that none of the ``others`` has."""
+    ids = {member.id for other in others for member in other.members}
+    return [member for member in backup.members if member.id not in ids]
+
+
+def _has_shrunk(member: BackupMember, earlier: Backup, later: Backup) -> bool:
+    """Whether a new node with under half its data has replaced ``member``, as after the loss of a data directory."""
+    # A new pod has a new id too, and perhaps a new name, but it fetches the same data. Half is a guess.
+    newcomers = _absent_members(later, earlier)
+    successors = [other for other in newcomers if other.name == member.name] or newcomers
+    return bool(successors) and all(other.size < member.size / 2 for other in successors)
+
+
+def _has_only_copy(path: Path, earlier: Backup, later: Backup) -> bool:
+    """Whether the file may have a member that both backups lack, and that has not handed over its data."""
+    oldest = _manifest_of(path)
+    left = set(earlier.left) - set(earlier.skipped)  # in ``later``, such a name may be that of a replacement
+    return oldest is None or any(member.name not in left for member in _absent_members(oldest, earlier, later))
 
 
 def _entries(backup: Backup) -> dict[str, int]:
