@@ -52,15 +52,16 @@ def create_key(path: Path, seed: bytes, entropy: Callable[[int], bytes]) -> None
     _create(path, seed, entropy(8), ED25519)
 
 
-def read_identity(folder: str | os.PathLike[str]) -> Identity:
+def read_identity(folder: str | os.PathLike[str], *, checks_access: bool = True) -> Identity:
     """Return the identity in the data directory ``folder``. Raises ``KeyFileUnsafe`` and ``OSError``."""
-    return Identity(_read(Path(folder) / KEY_FILE, ED25519))
+    return Identity(_read(Path(folder) / KEY_FILE, ED25519, checks_access=checks_access))
 
 
-def _read(path: Path, suite: Suite) -> bytes:
+def _read(path: Path, suite: Suite, *, checks_access: bool = True) -> bytes:
     name = str(path)
     with open_without_waiting(path) as file:
-        _check(path, file.fileno())
+        if checks_access:
+            _check(path, file.fileno())
         raw = file.read(_BYTES_MAX + 1)
     fields: dict[str, str] = {}
     for line in raw[:_BYTES_MAX].decode("ascii", "replace").splitlines():

@@ -166,7 +166,7 @@ class DirectoryCopy:
 
     def node_id(self) -> str:
         try:
-            return str(read_identity(self._folder).id)
+            return str(read_identity(self._folder, checks_access=False).id)  # the copy is only temporary
         except KeyFileUnsafe as error:
             raise StorageFault(f"{self._directory / KEY_FILE} is damaged. Take it from an earlier backup") from error
 

@@ -31,7 +31,7 @@ from mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_direct
 from mesh.extensions.backup.age_keys import parse_recipients, read_identities
 from mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter, is_encrypted
 from mesh.transport.system.files import rename_new, replace, sync_folder
-from mesh.transport.system.private_files import create_private
+from mesh.transport.system.private_files import create_private, find_exposure
 
 FORMAT = 1
 MANIFEST = "manifest.json"
@@ -218,6 +218,8 @@ class BackupWriter:
             self._encryption.close()
         self._file.flush()
         os.fsync(self._file.fileno())
+        if not self._recipients and find_exposure(self._draft, self._file.fileno()):
+            log.warning("%s has keys, and this disk lets other users read it. Encrypt the backup", self._path)
         self._file.close()
         missing = self._backup.missing
         target = self._path.with_name(self._path.name + PARTIAL) if missing else self._path

@@ -1,0 +1,122 @@
+"""Which files a job keeps that writes one backup file night after night."""
+
+from __future__ import annotations
+
+import os
+import zipfile
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from gossamer import create_backup, verify_backup
+from mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, now
+from tests.mesh.extensions.backup.test_files import node_in
+
+
+def member(name: str, id: str = "", size: int = 1000) -> BackupMember:
+    return BackupMember(name, id or name, {"node.key": 1, "state.db": size - 1})
+
+
+def back_up(folder: Path, *members: BackupMember, **absent: tuple[str, ...]) -> None:
+    with closing(BackupWriter(folder / "file")) as writer:
+        writer.begin(Backup(now(), members, **absent))
+        for included in members:
+            for size in included.files.values():
+                writer.write(bytes(size))
+        writer.finish()
+
+
+def ids_by_file(folder: Path) -> dict[str, set[str]]:
+    return {path.name: {found.id for found in verify_backup(path).members} for path in folder.iterdir()}
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_no_later_night_destroys_the_only_copy_of_a_lost_disk(tmp_path: Path, seed: int) -> None:
+    """Beside the losses, a laptop comes and goes, and a new pod with the same data replaces the last one."""
+    rng = Random(seed)
+    shops = {name: member(name, size=1 << 16) for name in ("north", "south", "east")}
+    skipped: list[str] = []
+    lost: set[str] = set()
+    for night in range(12):
+        event = rng.choice(["nothing", "dies", "is emptied", "is retired"]) if night else "nothing"
+        if event == "is retired":
+            skipped.clear()
+        elif event != "nothing" and shops:
+            shop = shops.pop(rng.choice(sorted(shops)))
+            if event == "dies":
+                skipped.append(shop.name)
+            else:
+                shops[shop.name] = member(shop.name, f"{shop.name}-{night}", max(2, shop.size // 3))
+            lost.add(shop.id)
+        laptop = [member("laptop")] if rng.random() < 0.5 else []
+        left = ("pod",) if laptop else ("pod", "laptop")
+        back_up(tmp_path, *shops.values(), *laptop, member("pod", f"pod-{night}"), skipped=(*skipped,), left=left)
+        files = ids_by_file(tmp_path)
+        assert lost <= set().union(*files.values()), night
+        assert len(files) <= 2 + len(lost)
+
+
+def test_a_replacement_that_leaves_does_not_displace_the_lost_member_of_its_name(tmp_path: Path) -> None:
+    back_up(tmp_path, member("office"), member("till", "old"))
+    back_up(tmp_path, member("office"), member("till", "new", 100))
+    for _ in range(2):
+        back_up(tmp_path, member("office"), left=("till",))
+    assert sorted(map(sorted, ids_by_file(tmp_path).values())) == [["new", "office"], ["office"], ["office", "old"]]
+
+
+@pytest.mark.parametrize(
+    ("later", "is_kept"),
+    [
+        ([member("till", "new", 499)], True),
+        ([member("till", "new", 499), member("shop", size=9000)], True),
+        ([member("renamed", size=499)], True),
+        ([member("till", "new", 500)], False),
+        ([member("renamed", size=900)], False),
+        ([member("till", size=100)], False),  # it was compacted after an erasure
+        ([], False),  # it was retired
+    ],
+)
+def test_only_a_much_smaller_replacement_keeps_the_file(tmp_path: Path, later, is_kept: bool, caplog) -> None:
+    office = member("office", size=10)
+    back_up(tmp_path, office, member("till"))
+    for _ in range(2):
+        back_up(tmp_path, office, *later)
+        assert ids_by_file(tmp_path).get("file.previous") == ({"office", "till"} if is_kept else None)
+    assert len(caplog.messages) == is_kept
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_damage_to_the_old_file_prevents_a_backup(tmp_path: Path, seed: int) -> None:
+    rng = Random(seed)
+    for _ in range(60):
+        back_up(tmp_path, member("till", size=2))
+        with zipfile.ZipFile(tmp_path / "file") as archive:
+            directory_at = archive.start_dir
+        content = bytearray((tmp_path / "file").read_bytes())
+        for _ in range(8):
+            content[rng.randrange(rng.choice([0, directory_at]), len(content))] = rng.choice([1, 8, 12, 14, 255])
+        (tmp_path / "file").write_bytes(content)
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("has_modes", [False, True])
+async def test_a_disk_without_modes_causes_one_warning_that_names_the_backup(
+    tmp_path: Path, has_modes: bool, monkeypatch, caplog
+) -> None:
+    async with node_in(tmp_path / "till"):
+        stick = tmp_path / "stick"
+        stick.mkdir()
+    real_open = os.open
+
+    def open_on_exfat(path, flags, *arguments, **options):
+        descriptor = real_open(path, flags, *arguments, **options)
+        if flags & os.O_CREAT and Path(path).is_relative_to(stick) and not has_modes:
+            os.fchmod(descriptor, 0o755)
+        return descriptor
+
+    monkeypatch.setattr(os, "open", open_on_exfat)
+    caplog.clear()
+    create_backup(stick / "file", tmp_path / "till")
+    assert [message.split()[0] for message in caplog.messages] == ([] if has_modes else [str(stick / "file")])
