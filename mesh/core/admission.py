@@ -24,6 +24,7 @@ from mesh.core.node_parts import NodeParts
 from mesh.core.replicas import VACANCY_S, Replicas
 from mesh.protocol.effects import Expel
 from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRevoked
+from mesh.protocol.joining import CHECK_MEMBERS
 from mesh.protocol.record import MemberRecord
 from mesh.state.replica.logs.secret_change import META
 from mesh.transport.base import MILLISECOND, Timer
@@ -109,6 +110,8 @@ class Admission:
     # -- start and stop ----------------------------------------------------------------------------------------------
 
     def open(self) -> None:
+        self._runtime.joining.usual_advice = CHECK_MEMBERS
+        self._runtime.joining.describe_expiry = self._describe_expiry
         self._runtime.stack.swim.admit_only(self._admits)
         self._runtime.dialer.on_admitted = self.linked
         self.trust.on_change.add(self._on_change)
@@ -406,6 +409,18 @@ class Admission:
     def has_certificate_ended(self, key: NodeId) -> bool:
         """Whether the certificate of ``key`` has ended, so that only issuers admit it."""
         return (self.gate.left_ms(key) or 0) < 0
+
+    def _describe_expiry(self) -> str:
+        """Return the expired certificates that keep this node from all members, with the remedy, or else ""."""
+        trust = self.trust
+        nodes = [key for key, invitee in trust.invitees.items() if trust.is_member(key) and not invitee.is_client]
+        expired = [key for key in nodes if self.gate.is_expired(key)]
+        if not expired or self._me not in nodes or self._runtime.stack.swim.table.others:
+            return ""
+        names = "this node" if self._me in expired else ", ".join(sorted(trust.invitees[key].name for key in expired))
+        issuers = ", ".join(sorted({trust.invitees[key].name for key in trust.issuers}))
+        remedy = f"Start a node with the role admin ({issuers:.200}), which renews it, and check the clocks"
+        return f"The certificate of {names:.200} has expired. {remedy}"
 
     def arrival_left_s(self) -> int | None:
         """The seconds within which this node has to reach a member for the first time. None if it has done so, and

@@ -32,7 +32,6 @@ from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, is_in_span, outside_spans
 from mesh.protocol.facts import Fact
 from mesh.protocol.joining import CATCH_UP_S as CATCH_UP_S
-from mesh.protocol.joining import CHECK_MESH as CHECK_MESH
 from mesh.protocol.joining import JOIN_S as JOIN_S
 from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED

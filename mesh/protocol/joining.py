@@ -29,6 +29,7 @@ The answers are computed on demand from the ``Surroundings``, since they depend 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Literal, Protocol, TypeVar, assert_never
 
 from mesh.protocol.effects import Slot
@@ -81,7 +82,7 @@ CATCH_UP_S = 15.0  # a call without a timeout waits this long for the logs that 
 
 UNREACHED = "this node reaches no member of its mesh"
 UNKNOWN_MEMBERS = "the members of the unreached mesh"  # replaces the names in a list of members that did not answer
-CHECK_MESH = "Check that a member runs and can be reached, and that the secret is the same"
+CHECK_MEMBERS = "Check that a member runs and can be reached"
 
 
 class Surroundings(Protocol):
@@ -135,6 +136,9 @@ class Joining:
 
     def __init__(self, *, may_be_alone: bool) -> None:
         self.may_be_alone = may_be_alone  # the argument ``alone`` of the node
+        # A node with an invitation replaces both. The second names the expired certificates that isolate it, if any.
+        self.usual_advice = f"{CHECK_MEMBERS}, and that the secret is the same"
+        self.describe_expiry: Callable[[], str] = lambda: ""
         self._node: Surroundings | None = None  # links open, and ask this object, before the search begins
         self._announced: dict[Slot, int] | None = None  # what is left to fetch; None until the directory has arrived
 
@@ -251,6 +255,6 @@ class Joining:
 
     def explained(self, error: E) -> E:
         """Return ``error``, which now names the unreached mesh if that may be its cause."""
-        if self.misses_mesh():
-            error.args = (f"{error}. The likely cause is that {UNREACHED}. {CHECK_MESH}",)
+        if (expiry := self.describe_expiry()) or self.misses_mesh():
+            error.args = (f"{error}. The likely cause is that {UNREACHED}. {expiry or self.usual_advice}",)
         return error

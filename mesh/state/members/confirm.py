@@ -186,6 +186,7 @@ class Confirmations:
             having=[self._services.identity.id],
             missing=self.awaited_disks(),
             name_of=self._quorum.name_of,
+            is_alone=not self._services.network.joining.describe_expiry(),
             is_syncing=is_syncing,
             has_disk=self._services.has_disk,
         )
@@ -211,7 +212,7 @@ class Confirmations:
         required = len(having) + max(1, lacking)
         missing = [node for node in counted if node not in having]
         is_revoked = self._services.is_revoked or self._services.is_presumed_revoked()
-        is_alone = not self._services.network.table.others
+        is_alone = not (self._services.network.table.others or self._services.network.joining.describe_expiry())
         title, _ = read_stream(stream)
         return NotConfirmed(
             title,

@@ -141,6 +141,7 @@ class Peer:
                 may_be_alone=True,
                 awaits=lambda what, stream="": False,
                 misses_mesh=lambda: False,
+                describe_expiry=lambda: "",
                 explained=lambda error: error,
             ),
         )

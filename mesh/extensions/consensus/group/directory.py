@@ -13,7 +13,7 @@ from msgspec import DecodeError, msgpack
 
 from mesh.base.dangers import Row
 from mesh.base.errors import WAS_REVOKED, MeshError
-from mesh.core.extension import CHECK_MESH, UNREACHED, Context
+from mesh.core.extension import UNREACHED, Context
 from mesh.extensions.consensus.base.errors import ConsensusRefused
 from mesh.extensions.consensus.base.names import SPACE
 from mesh.extensions.consensus.group.disk import LOST, REJOINS
@@ -157,7 +157,7 @@ class Directory:
     def obstacle(self) -> tuple[str, str]:
         """Why there is no single ``group``, and the remedy."""
         if not self.groups and self._context.joining.misses_mesh():
-            return UNREACHED, CHECK_MESH
+            return UNREACHED, self._context.joining.describe_expiry() or self._context.joining.usual_advice
         if not self.groups:
             return "this mesh has none yet", (
                 "Bootstrap the Raft group with `gossamer voters found NAME NAME NAME`. If other members use etcd, "
