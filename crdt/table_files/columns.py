@@ -11,6 +11,7 @@ from enum import Flag
 from types import NoneType
 from typing import Any, Literal, TypeAlias
 
+from crdt.core.normal_forms import normalize
 from crdt.tables.shape import options_of
 from crdt.typed.converter import converter_of
 from crdt.typed.fields import constant_defaults, keys_of, model_fields, pydantic_leaf
@@ -84,7 +85,7 @@ class Columns:
 
 def loosely(name: str) -> str:
     """``name`` without case, spaces and joining marks, so that "Unit Price" equals "unit_price"."""
-    folded = unicodedata.normalize("NFKC", name).casefold()
+    folded = normalize("NFKC", name).casefold()
     return "".join(character for character in folded if character.isprintable() and character not in " _-.")
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 import sqlite3
-import unicodedata
 from decimal import MAX_PREC, Context, Decimal
 
+from crdt.core.normal_forms import normalize
 from crdt.tables.cells import Cell
 
 _ACCENTS = re.compile(r"[\u0300-\u036f]")  # the marks of other blocks, such as Indic vowels, are parts of letters
@@ -31,8 +31,8 @@ def _casefold(cell: Cell) -> str | None:
 def _unaccent(cell: Cell) -> str | None:
     if cell is None:
         return None
-    decomposed = unicodedata.normalize("NFD", _text(cell))
-    return unicodedata.normalize("NFC", _ACCENTS.sub("", decomposed))
+    decomposed = normalize("NFD", _text(cell))
+    return normalize("NFC", _ACCENTS.sub("", decomposed))
 
 
 class _DecimalSum:
