@@ -20,6 +20,7 @@ Address: TypeAlias = IPv4Address | IPv6Address
 Resolver: TypeAlias = Callable[[str, int], Awaitable[list[str]]]
 Token: TypeAlias = str | Callable[[], str]  # a bearer token, or a function that returns the current one
 
+NON_ASCII_MAX = 4096  # ``urlsplit`` normalises combining marks in quadratic time; a push target has no room for more
 PORTS = {"http": 80, "https": 443}
 NAT64 = ip_network("64:ff9b::/96")  # the last four bytes are an IPv4 address
 ANSWER_S = 30.0
@@ -48,6 +49,8 @@ class Outbound:
 
     async def check(self, url: str) -> list[str]:
         """Return the addresses to try for ``url``, in order. Raises ``NotAllowed``."""
+        if len(url) - len(url.encode("ascii", "ignore")) > NON_ASCII_MAX:
+            raise NotAllowed(f"{url!r:.80} has more than {NON_ASCII_MAX} characters outside of ASCII")
         try:
             parts = urlsplit(url)
             host = parts.hostname or ""
