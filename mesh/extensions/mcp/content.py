@@ -9,11 +9,12 @@ from contextlib import suppress
 from typing import Any
 
 import mcp_types as types
+import msgspec
 from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
-from crdt.typed.schema_reader import Schema, items_of, options_of, rewritten
+from crdt.typed.schema_reader import Schema, field_options, items_of, kind_of, options_of, rewritten, takes
 from mesh.extensions.gateway.backends.base import describe
 from mesh.extensions.gateway.base.schemas import as_field, for_clients, is_part
 from mesh.extensions.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
@@ -43,9 +44,23 @@ def _with_encoding(schema: dict[str, Any]) -> dict[str, Any]:
 
 def from_arguments(given: dict[str, Any], arguments: Schema, *, is_imported: bool = False) -> Any:
     """Convert the arguments of a tool to those of a function with this schema."""
-    value = given if _has_names(arguments) else given.get(ARGUMENT)
+    options = options_of(arguments, arguments)
+    if _has_names(arguments):
+        value = {name: _from_text(given[name], field_options(options, name, arguments), arguments) for name in given}
+    else:
+        value = _from_text(given.get(ARGUMENT), options, arguments)
     value = with_integers(value, arguments, has_base64=not is_imported)
-    return _with_files(value, options_of(arguments, arguments), arguments)
+    return _with_files(value, options, arguments)
+
+
+def _from_text(value: Any, options: list[Schema], root: Schema) -> Any:
+    """Read a list or an object that was sent as JSON text, as some clients do, unless the parameter takes text."""
+    if isinstance(value, str) and not any(takes(option, "string", root) for option in options):
+        with suppress(msgspec.DecodeError, UnicodeError, RecursionError):  # the function refuses such a text
+            parsed = msgspec.json.decode(value)
+            if isinstance(parsed, list | dict) and any(takes(option, kind_of(parsed), root) for option in options):
+                return parsed
+    return value
 
 
 def _with_files(value: Any, options: list[Schema], root: Schema) -> Any:
