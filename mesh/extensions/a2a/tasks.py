@@ -20,6 +20,7 @@ from a2a.utils.errors import (
 
 from mesh.base.errors import AccessDenied, BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
+from mesh.base.retry_hints import rate_limit_s
 from mesh.core.node import CoreNode
 from mesh.extensions.a2a.parts import doubtful_in, from_value, parts_of
 from mesh.extensions.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
@@ -232,7 +233,9 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None
     except MeshError as failed:
-        raise InternalError(str(failed)) from failed
+        pause_s = rate_limit_s(failed)
+        limit = None if pause_s is None else {"cause": "RATE_LIMITED", "retryAfterSeconds": f"{round(pause_s, 3):.15g}"}
+        raise InternalError(str(failed), data=limit) from failed
 
 
 def snapshot(view: View, task: TaskHandle) -> Any:
