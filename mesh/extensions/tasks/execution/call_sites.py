@@ -17,10 +17,11 @@ import linecache
 import sys
 import warnings
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from inspect import getattr_static
 from traceback import walk_stack
-from types import CodeType, FrameType
+from types import CodeType, FrameType, ModuleType
 from typing import Any, NamedTuple
 
 from mesh.core import function_threads
@@ -133,7 +134,7 @@ def _layout(code: CodeType) -> object:
 
 def _cleanup_lines(node: ast.stmt | ast.Call, scope: Line) -> Iterator[int]:
     if isinstance(node, ast.Call):
-        if _resolve(node.func, scope) is asyncio.shield:
+        if scope.number in _lines(node, node) and _resolve(node.func, scope) is asyncio.shield:
             yield from _lines(node, node)
     elif isinstance(node, ast.With | ast.AsyncWith):
         # During the exit, the frame is on a line of the header.
@@ -153,13 +154,17 @@ def _may_catch_cancel(classes: object) -> bool:
 
 
 def _resolve(expression: ast.expr | None, scope: Line) -> object:
-    """Return what ``expression`` names, without running any code. Return None if the globals do not show it."""
+    """Return what ``expression`` names, without running the application's code, or None if the globals lack it."""
     code = scope.code
     match expression:
         case ast.Tuple(items):
             return tuple(_resolve(item, scope) for item in items)
         case ast.Attribute(owner, name):
-            return getattr_static(_resolve(owner, scope), name, None)
+            found = _resolve(owner, scope)
+            if type(found) is ModuleType and found.__name__.partition(".")[0] == "gossamer":
+                with suppress(Exception):  # its names load at their first use, which fails without their extension
+                    return getattr(found, name)
+            return getattr_static(found, name, None)
         case ast.Name(name) if name not in (*code.co_varnames, *code.co_cellvars, *code.co_freevars):
             return scope.module.get(name, getattr(builtins, name, None))
     return None

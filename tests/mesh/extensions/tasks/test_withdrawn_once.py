@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+import gossamer
 from gossamer import Agent, Fatal, TaskContext
 from gossamer.sim import World
 
@@ -411,3 +412,21 @@ def test_a_call_that_was_handed_over_does_not_count_as_skipped_by_an_equal_one()
 
     ledger, status = cancel_at_a_busy_bank(two_instalments, stops=True, busy_s=15)
     assert (ledger, status.state) == (["instalment", "instalment"], "completed")
+
+
+@pytest.mark.parametrize(
+    ("classes", "is_withdrawn"),
+    [
+        ("gossamer.NoProvider", True),
+        ("(Fatal, gossamer.NoProvider, gossamer.Uncertain)", True),
+        ("(gossamer.NoProvider, asyncio.CancelledError)", False),
+        ("(asyncio.CancelledError, gossamer.NoProvider)", False),
+    ],
+)
+def test_a_handler_may_name_an_error_that_gossamer_has_not_loaded_yet(tmp_path, classes, is_withdrawn, monkeypatch):
+    for name in ("NoProvider", "Uncertain"):
+        monkeypatch.delitem(vars(gossamer), name, raising=False)
+    file = tmp_path / "orders.py"
+    file.write_text(HANDLER.format(classes))
+    ledger, status = cancel_at_a_busy_bank(runpy.run_path(str(file), globals())["order"])
+    assert (ledger, status.state) == ([] if is_withdrawn else ["charge", "refund"], "canceled")
