@@ -40,6 +40,8 @@ from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.extensions.tasks.journal import failures, values
 from mesh.extensions.tasks.journal.entries import (
     AttemptFailed,
+    BackingOff,
+    Busy,
     Defaulted,
     Ended,
     Filled,
@@ -484,6 +486,10 @@ class TaskRun:
         if check.decision_reason:
             return replace(self._release_until("a decision", f"it is held: {check.decision_reason}"), is_held=True)
         if not check.is_certain:
+            if not self.own.threads:
+                # None of the task's code runs until the second replay, so a crash meanwhile must not count against it.
+                self.own.add(Busy(False))
+                self.own.add(BackingOff(True))
             self.own.give_slot()
             await self.own.wait(lambda: self.own.is_leaving, SECOND_REPLAY_S)
             return Released(NODE_IS_LEAVING if self.own.is_leaving else SECOND_REPLAY)

@@ -610,7 +610,7 @@ class Busy(JournalEntry, frozen=True, tag="busy"):
 
 
 class BackingOff(JournalEntry, frozen=True, tag="backoff"):
-    """Records whether the task only waits: a step for its next try, or a ``once`` for a majority."""
+    """Records whether the task only waits: a step for its next try, a ``once`` for a majority, or for a replay."""
 
     is_backing_off: bool
 

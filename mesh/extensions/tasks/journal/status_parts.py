@@ -49,7 +49,7 @@ class OwnerState:
     # The current attempt.
     waits: dict[str, None] = field(default_factory=dict)  # an ordered set of the operations for which it waits
     is_busy: bool = False  # it computes beside these waits
-    is_backing_off: bool = False  # it only waits for the next try of a step, or for a majority
+    is_backing_off: bool = False  # it only waits for the next try of a step, for a majority, or for its second replay
     is_queued: bool = False  # it waits for a slot
     is_paused: bool = False
     is_orphaned: bool = False  # the owner no longer runs it

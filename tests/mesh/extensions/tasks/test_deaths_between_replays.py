@@ -1,0 +1,92 @@
+"""A crash between the two replays of a task counts against it only if some of its code still runs."""
+
+import asyncio
+import time
+
+import pytest
+
+from gossamer import Agent, TaskContext
+from gossamer.sim import World
+
+
+def shop(paid: list[int], *, is_busy: bool = False) -> Agent:
+    agent = Agent("shop")
+
+    async def pay() -> None:
+        paid.append(1)
+
+    async def approved(ctx: TaskContext) -> None:
+        await ctx.ask("Pay it?", {"at": time.time()}, name="approval")
+        await ctx.sleep(20, "cooling off")
+        await ctx.once("pay", pay)
+
+    @agent.task("order")
+    async def order(ctx: TaskContext) -> None:
+        others = [ctx.step("watch", asyncio.sleep, 30)] if is_busy else []
+        await asyncio.gather(approved(ctx), *others)
+
+    return agent
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+@pytest.mark.parametrize("delay_s", [0.2, 0.5, 0.9])
+def test_any_number_of_kills_between_two_replays_fails_no_task(delay_s: float, is_busy: bool) -> None:
+    paid: list[int] = []
+    agent = shop(paid, is_busy=is_busy)
+    with World(seed=1) as world:
+        (machine,) = world.spawn(1)
+        machine.node.add(agent)
+        id = world.run(machine.node.submit("order")).id
+        world.run_for(5)
+        world.run(machine.node.task(id).answer(True))
+        world.run_for(15)
+        for _ in range(6):
+            starts = world.run(machine.node.task(id).refresh()).starts
+            machine.kill()
+            world.run_for(6)
+            machine.restart()
+            machine.node.add(agent)
+            while (status := world.run(machine.node.task(id).refresh())).starts == starts and not status.is_over:
+                world.run_for(0.05)
+            world.run_for(delay_s)
+            assert not paid
+        world.run_for(100)
+        assert (world.run(machine.node.task(id).refresh()).state, paid) == ("completed", [1])
+
+
+def test_a_thread_that_kills_its_node_between_two_replays_still_fails_its_task() -> None:
+    agent = Agent("shop")
+    crashes: list[float] = []
+
+    def render() -> None:
+        time.sleep(0.5 if starts else 1000)
+        crashes.append(world.now)
+        time.sleep(1000)
+
+    async def approved(ctx: TaskContext) -> None:
+        await ctx.ask("Pay it?", {"at": time.time()}, name="approval")
+        await ctx.sleep(20, "cooling off")
+        await ctx.once("pay", asyncio.sleep, 0)
+
+    @agent.task("order")
+    async def order(ctx: TaskContext) -> None:
+        await asyncio.gather(ctx.step("render", render), approved(ctx))
+
+    starts = 0
+    with World(seed=1) as world:
+        (machine,) = world.spawn(1)
+        machine.node.add(agent)
+        id = world.run(machine.node.submit("order")).id
+        world.run_for(5)
+        world.run(machine.node.task(id).answer(True))
+        world.run_for(15)
+        while starts == len(crashes) < 8:
+            starts += 1
+            machine.kill()
+            world.run_for(6)
+            machine.restart()
+            machine.node.add(agent)
+            for _ in range(300):
+                if len(crashes) < starts:
+                    world.run_for(0.1)
+        assert world.run(machine.node.task(id).refresh()).state == "failed" and starts <= 4
