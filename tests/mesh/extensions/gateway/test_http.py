@@ -6,10 +6,12 @@ import asyncio
 import itertools
 import json
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from http.client import HTTPResponse, IncompleteRead
+from random import Random
 from typing import Any
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
@@ -17,7 +19,10 @@ import pytest
 pytest.importorskip("uvicorn", reason="needs gossamer[a2a]")
 
 from aiohttp import web
+from uvicorn import Config
+from uvicorn.server import ServerState
 
+from mesh.extensions.gateway.http.protocol import HttpProtocol
 from mesh.extensions.gateway.http.server import listen, serving
 from mesh.extensions.http.request_checks import App
 from mesh.extensions.http.server import serving_app
@@ -110,11 +115,76 @@ async def test_a_gateway_refuses_a_request_with_two_lengths() -> None:
     assert status == 400
 
 
-@pytest.mark.parametrize("hosts", [b"", b"Host: localhost\r\n" * 2])
-async def test_a_gateway_refuses_http_1_1_without_exactly_one_host(hosts: bytes) -> None:
+@pytest.mark.parametrize(
+    "request_",
+    [
+        POST + b"Host: localhost\r\n\r\n",
+        b"\r\n" + POST + b"host: localhost\r\n\r\n",
+        b"GET / HTTP/1.1\r\n folded\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost : localhost\r\n\r\n",
+        b"\r\n GET / HTTP/1.1\r\n\r\n",
+        b"POST / HTTP/1.1\r\nContent-Length: 3\r\n" + CHUNKED,
+        POST + b"Transfer-Encoding: chunked\r\n\r\n\r\n\r\n",
+        b"\x16\x03\x01",
+    ],
+)
+async def test_a_gateway_refuses_two_hosts_and_other_malformed_requests(request_: bytes) -> None:
     async with gateway_connection() as connection:
-        status, _ = await exchange(connection, b"GET / HTTP/1.1\r\n%b\r\n" % hosts)
+        status, _ = await exchange(connection, request_)
     assert status == 400
+
+
+def served_in_packets(app: App, packets: list[bytes]) -> tuple[Mock, Awaitable[None]]:
+    """Return a transport, and the delivery of ``packets`` to it. A socket would join them as it likes."""
+    transport = Mock(is_closing=lambda: transport.close.called, get_extra_info=lambda name, default=None: default)
+    protocol = HttpProtocol(Config(app, log_config=None, lifespan="off"), ServerState(), {})
+    protocol.connection_made(transport)
+
+    async def deliver() -> None:
+        for packet in filter(None, packets):
+            protocol.data_received(packet)
+            for _ in range(20):
+                await asyncio.sleep(0)
+        protocol.connection_lost(None)
+        await asyncio.gather(*protocol.tasks)
+
+    return transport, deliver()
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_empty_lines_and_a_missing_host_are_tolerated_in_any_packets(seed: int) -> None:
+    async def record(scope: Any, receive: Any, send: Any) -> None:
+        seen.append((scope["path"], dict(scope["headers"]).get(b"host", b""), await read_body(receive)))
+        await send({"type": "http.response.start", "status": 204})
+        await send({"type": "http.response.body"})
+
+    rng = Random(seed)
+    bodies = {**BODIES, b"Content-Length: 13\r\n\r\n\r\nHost: a\r\n\r\n": "\r\nHost: a\r\n\r\n"}
+    for _ in range(50):
+        stream, expected, seen = b"", [], []
+        for number in range(rng.randint(1, 3)):
+            host, body = rng.choice([b"", b"localhost"]), rng.choice([*bodies])
+            stream += rng.choice([b"", b"\r\n", b"\n", b"\r\n\r\n"]) + b"POST /%d HTTP/1.1\r\n" % number
+            stream += rng.choice([b"", b"X-Host: b\r\n"]) + (host and b"hOst: %b\r\n" % host) + body
+            expected.append((f"/{number}", host, bodies[body]))
+        share = rng.choice([0, 0.1, 1])
+        cuts = [0, *(at for at in range(len(stream)) if rng.random() < share), len(stream)]
+        transport, delivery = served_in_packets(record, [stream[start:end] for start, end in itertools.pairwise(cuts)])
+        await delivery
+        assert seen == expected and b" 400 " not in b"".join(call.args[0] for call in transport.write.mock_calls)
+
+
+@pytest.mark.parametrize("header", [b"", b"Connection: close\r\n"])
+async def test_an_empty_line_after_a_body_does_not_disturb_its_response(header: bytes) -> None:
+    """The gateway must read on, or it would miss that the client leaves, which cancels its call."""
+
+    async def wait(scope: Any, receive: Any, send: Any) -> None:
+        await read_body(receive)
+        await receive()
+
+    transport, delivery = served_in_packets(wait, [POST + header + SIZED, b"\r", b"\n"])
+    await delivery
+    assert not transport.pause_reading.called and not transport.write.called
 
 
 async def test_a_client_that_offered_an_upgrade_is_seen_to_leave() -> None:
