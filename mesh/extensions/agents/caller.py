@@ -440,6 +440,9 @@ class Caller:
         reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
         self._metrics.providers_busy += 1
         busy = ProvidersBusy(selector.capability, reasons)
+        if not any(may_call(self._own(selector), entry) for _, entry, _ in offers):
+            refusal = f"no agent accepts a call of {selector.capability!r} from this node: {'; '.join(reasons)}"
+            busy.args = (f"{refusal}. No handler ran; change the agent's `callers`, or the crew's topology",)
         if len(tries.rate_limits_s) == len(reasons):
             busy._rate_limit_s = min(tries.rate_limits_s)
         return busy

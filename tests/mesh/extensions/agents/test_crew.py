@@ -100,6 +100,7 @@ def test_a_call_that_the_topology_forbids_is_refused_by_name(world: World, topol
             done.add(caller + callee)
         except ProvidersBusy as refused:
             assert f"the agent {callee!r} may be called by {', '.join(crew.callers(callee) or [])} only" in str(refused)
+            assert "retrying is safe" not in str(refused) and "topology" in str(refused)
     assert done == allowed
 
 
