@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import permutations
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from crdt.engine.rewrite_cost import RewriteCost
+from mesh.base.errors import SpaceReadOnly
 from mesh.base.state_config import StateConfig
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.write_limits import WriteLimits
-from mesh.state.replica.compaction import base, compactor
+from mesh.state.replica.compaction import base, compactor, shrinking
 from mesh.state.replica.model.actions import Actions, ForceCompaction, RunOnThread, Save, SaveWithRetry, Start, Sweep
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.state.replica.model.state import Base, CompactionState
 from mesh.state.replica.model.stored_blocks import StoredBlocks
 from mesh.transport.base import StorageFault
+from tests import inside
 from tests.mesh.state.harness import Peer, Table
 
 KIB = 1 << 10
@@ -165,3 +169,47 @@ def test_only_what_the_document_shows_already_is_written_again_later() -> None:
     peer.decide(put(is_joined=True))
     peer.decide(put(is_joined=False))
     assert [type(action) for action in taken] == [SaveWithRetry, Save]
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+@pytest.mark.parametrize("winner", [None, 0, 1, 2])
+def test_a_space_accepts_only_deletes_until_one_run_of_shrink_succeeds_or_all_fail(order, winner, monkeypatch) -> None:
+    """A run whose commit waits for free space gets a successor. A write during one may be undone, and outdate it."""
+
+    def compaction(state: Any) -> Actions:
+        return (yield Save([]))
+
+    def begin() -> Actions:
+        state.base.needs_free_space = True
+        run = shrinking.shrink(state)
+        assert isinstance(next(run), Start) and next(run) == Save([])
+        state.base.needs_free_space = False
+        return run
+
+    def end(run: Actions, has_succeeded: bool) -> None:
+        with pytest.raises(StopIteration):
+            run.send(has_succeeded)
+
+    def accepts_writes() -> bool:
+        with suppress(SpaceReadOnly):
+            space.counter("n").increment()
+            return True
+        return False
+
+    monkeypatch.setattr(shrinking, "_compact_whole", compaction)
+    monkeypatch.setattr(shrinking, "_compact_part", lambda state: iter(()))
+    space = Peer(Table(), "a").space()
+    space.register("large").set(bytes(shrinking.BYTES_MIN))
+    inside.replica(space).writer.seal()
+    state = inside.replica(space).state
+    runs = [begin() for _ in order]
+    for number in order:
+        assert not accepts_writes()
+        end(runs[number], number == winner)
+        if number == winner:
+            assert accepts_writes()
+            later = begin()  # the volume is full again, and the end of a leftover run must not release this one
+    if winner is not None:
+        assert not accepts_writes()
+        end(later, False)
+    assert accepts_writes()

@@ -24,17 +24,19 @@ def shrink(state: SpaceState) -> Actions:
     yield Start(base.expand_deltas(state))
     is_small = not state.is_paged and state.base.size + state.bytes < BYTES_MIN
     # A run that waits for free space may need a successor.
-    is_running = state.admission.is_shrinking and not state.base.needs_free_space
+    is_running = state.admission.shrink_runs and not state.base.needs_free_space
     if is_small or is_running or state.backup.disputed or state.compaction.shrunk_at == _position(state):
         return
+    run = object()
+    has_succeeded = False
     # Other writes than deletes would be lost, and each loss would outdate the compaction.
-    state.admission.begin_shrinking()
+    state.admission.begin_shrinking(run)
     try:
         # Deletes may arrive meanwhile, so the whole is tried again after each part.
-        while not (yield from _compact_whole(state)) and (yield from _compact_part(state)):
+        while not (has_succeeded := (yield from _compact_whole(state))) and (yield from _compact_part(state)):
             state.compaction.allow_shrink_retry()
     finally:
-        state.admission.end_shrinking()
+        state.admission.end_shrinking(run, has_succeeded=has_succeeded)
 
 
 def _settle(state: SpaceState) -> Actions:

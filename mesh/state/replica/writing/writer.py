@@ -153,7 +153,7 @@ class LogWriter:
         if self._services.is_clone() and not is_own_space(self._state.title):
             raise read_only_clone(self._state.title)
         self._note_write()
-        if (journal.is_full or self._admission.keeps_writes or self._admission.is_shrinking) and self._admit_delete():
+        if (journal.is_full or self._admission.keeps_writes or self._admission.shrink_runs) and self._admit_delete():
             return
         if journal.fault is None and self._admission.fault is None and journal.has_capacity and not self.is_closed:
             return
