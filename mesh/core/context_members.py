@@ -123,7 +123,7 @@ class ContextMembers:
         return self._quorum.remembered_name(member) if peer is None else peer.name
 
     def release_of(self, id: NodeId) -> str | None:
-        """Return the release that a member runs, such as "0.8", or None if it is not in the member table."""
+        """Return the release that a member runs, such as "0.8", or None if it is unknown."""
         member = self._table.get(id)
         return None if member is None else member.record.release
 

@@ -46,7 +46,7 @@ def _health_of(context: Context, member: Member) -> dict[str, Any]:
         "disk": "full" if peer is not None and peer.status == "full" else disk,
         "keeper": is_keeper and context.rights.may_keep(member.id) and not is_retired,
         "last_seen_s": None if absent_s is None else round(absent_s, 1),
-        "release": context.members.release_of(member.id),
+        "release": None if peer is None else context.members.release_of(member.id),
         "retired": is_retired,
     }
 
