@@ -19,6 +19,7 @@ PYTHON ?= $(shell for p in python3.15 python3.14 python3.13 python3.12 python3.1
             $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
             && { echo $$p; break; }; done)
 
+SECONDS_EACH := 120
 SUPPORTED := >=3.11
 
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
@@ -40,7 +41,7 @@ help:
 	echo "make coverage       the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
 	echo "make durations      times all tests, and chooses the fast ones anew"
 	echo "make constraints    pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
-	echo "make soak           long tests under overload, partitions and 100 kills; needs root for network namespaces"
+	echo "make soak           the long tests of TESTS=…, each for SECONDS_EACH=120 with new seeds; some need root"
 	echo "make fuzz           fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64)"
 	echo "make lint           ruff and mypy"
 	echo "make docs           the manual and the API reference, as a site in site/"
@@ -94,7 +95,8 @@ test-vm: $(STAMP)
 	GOSSAMER_VM=$(VM) $(BIN)/python -m pytest --timeout 3600 $(or $(TESTS),tests/vm)
 
 soak: $(VENV)/.adapters
-	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' --timeout 3600 $(TESTS)
+	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' --timeout 3600 \
+	  --seconds-each $(SECONDS_EACH) $(TESTS)
 
 fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz --seconds $${FUZZ_SECONDS:-600}

@@ -18,7 +18,7 @@ step() {
 bare() {
     for name in $(awk 'BEGIN { for (name in ENVIRON) print name }'); do
         case $name in
-        PATH | HOME | GOSSAMER_OUTCOMES | PIP_* | UV_* | *_PROXY | *_proxy | SSL_CERT_FILE | SSL_CERT_DIR | REQUESTS_CA_BUNDLE | CURL_CA_BUNDLE)
+        PATH | HOME | PIP_* | UV_* | *_PROXY | *_proxy | SSL_CERT_FILE | SSL_CERT_DIR | REQUESTS_CA_BUNDLE | CURL_CA_BUNDLE)
             set -- "$name=$(printenv "$name")" "$@"
             ;;
         esac

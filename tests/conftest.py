@@ -16,8 +16,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from crdt.core.blocks import BlockCache
-from gossamer.pytest_plugin import OUTSIDERS, REMARKS
-from tests import inside, skips, tiers
+from gossamer.pytest_plugin import FAULTS, OUTSIDERS, REMARKS
+from tests import budget, inside, tiers
 from tests.spinning import spins  # noqa: F401 - a fixture of every test
 
 # How long an example takes says nothing of what we test. CI tries the same examples each time, so that a failure is the
@@ -79,8 +79,12 @@ def pytest_xdist_auto_num_workers() -> int:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark what meets no real loop, socket or disk: values, cores, and nodes in a world. Skip the tests with outside
-    servers unless ``-m`` names them."""
+    servers unless ``-m`` names them. Apply ``--seed``."""
     for each in items:
+        if budget.is_property(each):
+            each.add_marker("property")
+            if config.option.seed is not None:
+                budget.set_seed(each, config.option.seed)
         if each.get_closest_marker("services") and "services" not in config.option.markexpr:
             each.add_marker(pytest.mark.skip("it needs an outside server: `make test-services` runs it"))
         if each.get_closest_marker("posix") and os.name != "posix":
@@ -113,28 +117,34 @@ def _open_worlds() -> int:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--small-blocks", action="store_true", help="run every test with the fixture `small_blocks`")
     parser.addoption("--tier", choices=tiers.TIERS, help="run one tier of tests/tiers.py")
-    parser.addoption("--shard", metavar="K/N", help="run the Kth of N equal parts of the selected tests")
+    parser.addoption("--seconds-each", type=float, help="run the cases of each test for this long: see tests/budget.py")
+    parser.addoption("--seed", type=int, help="give this seed to the selected properties, to repeat a failure")
     parser.addoption("--record-tiers", action="store_true", help="write tests/heavy.txt from the times of this run")
-    parser.addoption("--outcomes", default=os.environ.get("GOSSAMER_OUTCOMES"), help="a file for tests/skips.py")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--tier"):
         config.pluginmanager.register(tiers.Tier(config.getoption("--tier")))
-    if config.getoption("--shard"):
-        config.pluginmanager.register(tiers.Shard(config.getoption("--shard")))
+    if config.getoption("--seconds-each") is not None:
+        config.pluginmanager.register(budget.Budget(config.getoption("--seconds-each")))
     if config.getoption("--record-tiers") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(tiers.Recorder())
-    if config.getoption("--outcomes") and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(skips.Recorder(config.getoption("--outcomes")))
+    if config.getoption("--hypothesis-seed"):
+        settings.register_profile("seeded", settings(), derandomize=False)  # which would override that seed
+        settings.load_profile("seeded")
+    if "CI" in os.environ:  # the summary names each skipped test with its reason
+        config.option.reportchars += "s"
+        config.option.fold_skipped = False
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item):
-    """Many tests cause errors and meet other processes on purpose. So that is shown only for a failure, or with -v."""
+    """Many tests cause errors and faults on purpose. So the plugin reports those only for a failure, or with -v."""
     report = yield
     if not report.failed and item.config.option.verbose < 0:
-        report.sections = [(title, text) for title, text in report.sections if title not in (REMARKS, OUTSIDERS)]
+        report.sections = [
+            (title, text) for title, text in report.sections if title not in (REMARKS, FAULTS, OUTSIDERS)
+        ]
     return report
 
 

@@ -1,4 +1,4 @@
-"""The tiers, and the shards of a run, have each test exactly once, and `make test` has every feature."""
+"""The tiers have each test exactly once, and `make test` has every feature."""
 
 import re
 import tomllib
@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.tiers import ESSENTIAL, INTEGRATIONS, NEVER_FAST, TIERS, Shard, Tier, choose_heavy, function_of
+from tests.tiers import ESSENTIAL, INTEGRATIONS, NEVER_FAST, TIERS, Tier, choose_heavy, function_of
 
 ROOT = Path(__file__).parent.parent
 
@@ -43,13 +43,6 @@ def test_the_gate_has_one_case_of_a_heavy_test_and_all_rules_of_imports():
     rules = [f"tests/test_source_rules.py::test_arrows_of_import_point_down[{case}]" for case in "abc"]
     assert selected("rest", heavy + rules) == heavy[:1] + rules
     assert selected("cases", heavy + rules) == heavy[1:]
-
-
-def test_the_shards_divide_all_tests():
-    shards = [list(range(7)) for _ in range(3)]
-    for number, items in enumerate(shards, 1):
-        Shard(f"{number}/3").pytest_collection_modifyitems(items)
-    assert shards == [[0, 3, 6], [1, 4], [2, 5]]
 
 
 def test_slow_and_skipped_tests_are_heavy_but_a_file_keeps_its_cheapest():

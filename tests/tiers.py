@@ -1,4 +1,4 @@
-"""Divides the tests into tiers (``--tier``), and long runs into shards (``--shard``).
+"""Divides the tests into tiers (``--tier``).
 
     fast          `make test`
     rest          the other tests of the gate; of a test in ``heavy.txt``, only the first case
@@ -13,6 +13,8 @@ from collections import defaultdict
 from pathlib import Path
 
 import pytest
+
+from tests.budget import function_of
 
 TIERS = ("fast", "rest", "cases", "integrations")
 HEAVY = Path(__file__).with_name("heavy.txt")
@@ -87,10 +89,6 @@ INTEGRATIONS = (
 )
 
 
-def function_of(node_id):
-    return node_id.partition("[")[0]
-
-
 def choose_heavy(durations, skipped):
     """Return the functions that are not fast, or their file if it has no others. ``durations`` is by case."""
     files = defaultdict(lambda: defaultdict(list))
@@ -148,19 +146,6 @@ class Tier:
             if self.tier_of(item.nodeid, is_first_case=item is first) == self.name:
                 selected.append(item)
         items[:] = selected
-
-
-class Shard:
-    """The plugin that selects every Nth test, so that the seeds of a costly property spread over all shards."""
-
-    def __init__(self, text):
-        self.number, self.count = map(int, text.split("/"))
-        if not 1 <= self.number <= self.count:
-            raise pytest.UsageError(f"--shard K/N needs 1 <= K <= N, got {text}")
-
-    @pytest.hookimpl(trylast=True)  # after the selection by markers
-    def pytest_collection_modifyitems(self, items):
-        items[:] = items[self.number - 1 :: self.count]
 
 
 class Recorder:

@@ -19,7 +19,7 @@ from tests.crdt.forgeries import COMMUTING, ORDER_DEPENDENT, edit, purge, purge_
 from tests.crdt.replicas import apart, meet
 from tests.laws import require_sound, told
 
-SEEDS = pytest.mark.parametrize("seeds", [30, pytest.param(3000, marks=pytest.mark.soak)])
+SEEDS = pytest.mark.parametrize("seeds", [range(30), pytest.param(range(3000), marks=pytest.mark.soak)])
 
 
 def replicas(kind: str, seed: int, liars: int) -> list[Document]:
@@ -56,16 +56,16 @@ def fingerprint(doc: Document) -> Fingerprint:
 
 @SEEDS
 @pytest.mark.parametrize(("kind", "liars"), COMMUTING)
-def test_the_unasked_purges_of_one_actor_have_one_result_in_every_order(kind: str, liars: int, seeds: int) -> None:
-    for seed in range(seeds):
+def test_the_unasked_purges_of_one_actor_have_one_result_in_every_order(kind: str, liars: int, seeds: range) -> None:
+    for seed in seeds:
         first, *others = [(doc.value, doc.digest(), fingerprint(doc)) for doc in replicas(kind, seed, liars)]
         assert all(each == first for each in others), f"seed {seed}"
 
 
 @SEEDS
 @pytest.mark.parametrize(("kind", "liars"), ORDER_DEPENDENT)
-def test_fingerprints_differ_exactly_where_replicas_do(kind: str, liars: int, seeds: int) -> None:
-    for seed in range(seeds):
+def test_fingerprints_differ_exactly_where_replicas_do(kind: str, liars: int, seeds: range) -> None:
+    for seed in seeds:
         states = [((doc.value, doc.digest()), fingerprint(doc)) for doc in replicas(kind, seed, liars)]
         assert all((one[0] == two[0]) == (one[1] == two[1]) for one, two in combinations(states, 2)), f"seed {seed}"
 

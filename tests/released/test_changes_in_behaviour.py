@@ -8,11 +8,13 @@ import pytest
 
 from tests.lan.lan import free_ports
 from tests.released.checks import HERE, run
+from tests.test_list_of_changes import PROGRAMS, newest_section
 
 pytestmark = pytest.mark.released
 
 NEAREST = sorted(HERE.glob("nearest/*.py"))
 FIXED = sorted(HERE.glob("fixed/*.py"))
+LISTED = {found["nearest"] for found in PROGRAMS.finditer(newest_section())}
 # A program with one of these words in its name needs that optional module.
 MODULES = {
     "dask": "distributed",
@@ -45,8 +47,15 @@ def test_program_passes_on_the_checkout(program, tmp_path):
 
 
 @pytest.mark.previous
-@pytest.mark.parametrize("program", NEAREST, ids=name_of)
+@pytest.mark.parametrize("program", [program for program in NEAREST if program.stem in LISTED], ids=name_of)
 def test_nearest_correct_program_passes_on_the_previous_release(program, previous_python, tmp_path):
+    run_program(previous_python, program, tmp_path)
+
+
+@pytest.mark.previous
+@pytest.mark.parametrize("program", [program for program in NEAREST if program.stem not in LISTED], ids=name_of)
+def test_older_programs_pass_on_the_previous_release(program, previous_python, tmp_path):
+    """Neither side has changed since that release's own check, so `.ci/full` leaves this out."""
     run_program(previous_python, program, tmp_path)
 
 

@@ -40,6 +40,7 @@ def test_chaos_holds(name: str, seed: int) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.large
 @pytest.mark.parametrize("seed", [3, 8, 16, 38, 141])
 def test_found_a_site_pays_once_finds_its_blobs_and_serves_its_scripts(seed):
     find("site")(seed)

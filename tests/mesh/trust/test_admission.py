@@ -29,8 +29,13 @@ def invited(seed: int = 0) -> Iterator[World]:
 
 
 @pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 6))])
-def world(request: pytest.FixtureRequest) -> Iterator[World]:
-    with invited(request.param) as made:
+def seed(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture
+def world(seed: int) -> Iterator[World]:
+    with invited(seed) as made:
         yield made
 
 

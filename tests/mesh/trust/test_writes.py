@@ -32,8 +32,13 @@ from tests.strategies import random_steps, run, wire
 
 
 @pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))])
-def world(request: pytest.FixtureRequest) -> Iterator[World]:
-    with World(request.param) as made:
+def seed(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture
+def world(seed: int) -> Iterator[World]:
+    with World(seed) as made:
         yield made
 
 
@@ -403,9 +408,9 @@ def test_the_lowest_cut_counts_among_those_that_name_the_key() -> None:
     assert cutoff.position(cuts, "other", log) == cutoff.position(cuts[2:], "main", log) == 0
 
 
-@pytest.mark.parametrize("seeds", [12, pytest.param(300, marks=pytest.mark.soak)])
-def test_what_was_built_on_undone_writes_is_the_same_in_every_order(seeds: int) -> None:
-    for rng in map(Random, range(seeds)):
+@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(300), marks=pytest.mark.soak)])
+def test_what_was_built_on_undone_writes_is_the_same_in_every_order(seeds: range) -> None:
+    for rng in map(Random, seeds):
         history = run(random_steps(rng, 80, 3))
         first, docs = rng.choice(history.changes), [Document("one"), Document("two")]
         closer = Document("closer")

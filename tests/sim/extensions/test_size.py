@@ -102,6 +102,7 @@ def test_of_many_providers_a_node_calls_few_unless_it_needs_more() -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.large
 @pytest.mark.parametrize("seed", range(2))
 def test_the_first_tasks_of_a_mesh_cost_little_more_if_it_is_larger(seed: int) -> None:
     def frames_per_task(nodes: int) -> float:
@@ -124,6 +125,7 @@ def test_the_bench_draws_what_it_has_counted(tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.large
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize(("name", "seed"), [*(("mass-failure", each) for each in range(4)), ("thousand", 0)])
 def test_the_full_size_holds(name: str, seed: int) -> None:

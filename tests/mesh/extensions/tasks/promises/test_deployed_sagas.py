@@ -117,8 +117,13 @@ class Saga:
 
 
 @pytest.fixture(params=[*range(4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 40))])
-def saga(world: World, request: pytest.FixtureRequest) -> Saga:
-    return Saga(world, Random(request.param))
+def seed(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture
+def saga(world: World, seed: int) -> Saga:
+    return Saga(world, Random(seed))
 
 
 def test_a_cancel_refunds_after_a_deploy_and_ships_nothing(saga: Saga) -> None:
