@@ -21,11 +21,14 @@ NEVER: Final = 1 << 62  # an operation whose end was not seen may take effect at
 
 
 class Answer(Enum):
-    """The result of ``linearizable``."""
+    """The result of ``linearizable``. Only ``YES`` is true, so ``assert`` also fails for ``UNKNOWN``."""
 
     YES = "linearizable"
     NO = "not linearizable"
     UNKNOWN = "unknown: the budget is used up"
+
+    def __bool__(self) -> bool:
+        return self is Answer.YES
 
 
 @dataclass(frozen=True, slots=True)

@@ -81,6 +81,7 @@ def test_it_agrees_with_trying_every_order(model: Model, state: Any, count: int)
         history = small(Random(seed))
         answers.append(linearizable(history, model, state))
         assert answers[-1] is (Answer.YES if explained(history, model, state) else Answer.NO), history
+        assert bool(answers[-1]) == (answers[-1] is Answer.YES)
     assert count / 5 < answers.count(Answer.YES) < count * 4 / 5
 
 
@@ -119,6 +120,7 @@ def test_a_search_that_costs_too_much_answers_unknown() -> None:
     wide = [Operation(0, ("write", each), None, 100) for each in range(14)]
     wide.append(Operation(101, ("read",), 99, 102))
     assert linearizable(wide, opaque, steps_max=1000) is Answer.UNKNOWN
+    assert not Answer.UNKNOWN
     assert linearizable(wide[:6] + wide[-1:], opaque) is Answer.NO
 
 
