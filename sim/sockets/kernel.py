@@ -10,7 +10,7 @@ import struct
 from asyncio import sslproto
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NoReturn, Protocol, Self
+from typing import Any, Final, NoReturn, Protocol, Self, TypeVar
 
 from sim.base.errors import NotSimulated
 from sim.base.occurrence import OWNER
@@ -20,6 +20,8 @@ from sim.machine.stream import WINDOW_BYTES, Flow
 from sim.sockets.connection import os_error
 from sim.sockets.names import ANY, LOOPBACK, Address, Resolver, in_family, is_loopback
 from sim.sockets.watcher import Watcher
+
+T = TypeVar("T")
 
 FIRST_DESCRIPTOR: Final = 1 << 30  # above all real ones, so a system call that gets one fails
 OUTSIDER: Final = ("the-test", "10.255.0.1")  # the name and address of the test's own machine
@@ -236,6 +238,8 @@ class SimSocket(socket.socket, Waitable):
         Waitable.__init__(self)
         self.kernel = kernel
         self.is_open = True
+        self._is_closing = False
+        self._before_close: list[Callable[[], None]] = []  # one for each blocked call
         self.timeout = socket.getdefaulttimeout()
         self.local = Address(ANY, 0)  # the port is 0 until the socket is bound
         self.peer: Address | None = None
@@ -265,16 +269,37 @@ class SimSocket(socket.socket, Waitable):
         if not self.is_open:
             raise os_error(errno.EBADF)
 
-    def wait_until(self, is_ready: Callable[[], bool], flags: int = 0, began: int | None = None) -> None:
-        """In blocking mode, wait until ``is_ready()``. The socket's timeout counts from ``began``, or from now."""
-        if self.timeout != 0 and self.is_open and not flags & MSG_DONTWAIT and not is_ready():
-            left_s = self.timeout
-            if left_s is not None and began is not None:
-                left_s -= (self.kernel.network.loop.now - began) / 1e9
+    def call_when(
+        self, is_ready: Callable[[], bool], finish: Callable[[], T], flags: int = 0, began: int | None = None
+    ) -> T:
+        """Return ``finish()``, in blocking mode once ``is_ready()``. The timeout counts from ``began``, or from now."""
+        self._check_open()
+        if self.timeout == 0 or flags & MSG_DONTWAIT or is_ready():
+            return finish()
+        outcome: T | OSError = os_error(errno.EBADF)  # counts only if another thread closes the socket meanwhile
+
+        def finish_if_ready() -> None:
+            nonlocal outcome
+            try:
+                if self.is_open and is_ready():
+                    outcome = finish()
+            except OSError as error:
+                outcome = error
+
+        left_s = self.timeout
+        if left_s is not None and began is not None:
+            left_s -= (self.kernel.network.loop.now - began) / 1e9
+        self._before_close.append(finish_if_ready)
+        try:
             if not self.kernel.kernels.wait([self], lambda: not self.is_open or is_ready(), left_s):
                 raise TimeoutError("timed out")
-        if not self.is_open:
-            raise os_error(errno.EBADF)
+        finally:
+            self._before_close.remove(finish_if_ready)
+        if self.is_open:
+            return finish()
+        if isinstance(outcome, OSError):
+            raise outcome
+        return outcome
 
     def has_error(self) -> bool:
         return bool(self._error)
@@ -301,6 +326,10 @@ class SimSocket(socket.socket, Waitable):
         self.wake_waiting()
 
     def _real_close(self) -> None:
+        # On Linux, a call that a shutdown or data has woken completes, even if its thread runs only after the close.
+        self._is_closing = True
+        for finish_if_ready in self._before_close:
+            finish_if_ready()
         self.release()
 
     def dup(self) -> NoReturn:
@@ -397,8 +426,11 @@ class SimSocket(socket.socket, Waitable):
         rest = memoryview(bytes(data))
         began = self.kernel.network.loop.now
         while rest:
-            self.wait_until(self.is_writable, flags, began)
-            rest = rest[self.send(rest, flags) :]
+            rest = rest[self._send_some(rest, flags, began) :]
+
+    def _send_some(self, data: Any, flags: int, began: int | None = None) -> int:
+        self._check_open()
+        return self.send(data, flags)
 
     def sendmsg(self, buffers: Iterable[Any], ancillary: object = (), flags: int = 0, address: Any = None) -> int:
         parts = list(buffers)

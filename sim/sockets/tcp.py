@@ -7,7 +7,6 @@ import errno
 import socket
 import struct
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Self
 
@@ -83,7 +82,9 @@ class TcpSocket(SimSocket):
         self._on_change()
 
     def accept(self) -> tuple[TcpSocket, Any]:
-        self.wait_until(lambda: self.backlog is None or bool(self.backlog))
+        return self.call_when(lambda: self.backlog is None or bool(self.backlog), self._accept_next)
+
+    def _accept_next(self) -> tuple[TcpSocket, Any]:
         if not self.backlog:
             raise os_error(errno.EINVAL if self.backlog is None else errno.EAGAIN)
         connection = self.backlog.popleft()
@@ -125,7 +126,7 @@ class TcpSocket(SimSocket):
         )
         if self.timeout == 0:
             raise os_error(errno.EINPROGRESS)
-        self.wait_until(lambda: self._dial is None)
+        self.call_when(lambda: self._dial is None, lambda: None)
         if self._connection is None:
             raise os_error(self._take_error())
 
@@ -145,11 +146,11 @@ class TcpSocket(SimSocket):
         connection.on_change = self._on_change
         self._apply_options()
 
-    def _established(self, is_ready: Callable[[], bool], flags: int) -> Connection:
-        """Return the connection, after waiting for it if this socket blocks."""
-        if self._connection is None and self._dial is None:
-            flags |= MSG_DONTWAIT
-        self.wait_until(is_ready, flags)
+    def _wait_flags(self, flags: int) -> int:
+        """A call never waits at a socket that neither has a connection nor is getting one."""
+        return flags | MSG_DONTWAIT if self._connection is None and self._dial is None else flags
+
+    def _established(self) -> Connection:
         if self._connection is None:
             raise os_error(errno.EAGAIN if self._dial is not None else self._take_error() or errno.ENOTCONN)
         return self._connection
@@ -163,11 +164,15 @@ class TcpSocket(SimSocket):
             sent += self._send_some(view[sent:], flags)
         return sent
 
-    def _send_some(self, data: Any, flags: int) -> int:
+    def _send_some(self, data: Any, flags: int, began: int | None = None) -> int:
         if type(data) is not bytes:
             data = bytes(memoryview(data).cast("B")[:SEND_BYTES_MAX])
-        connection = self._established(self.is_writable, flags)
-        if (on_send := self.kernel.network.loop.on_send) is not None:
+        return self.call_when(self.is_writable, partial(self._send_now, data), self._wait_flags(flags), began)
+
+    def _send_now(self, data: bytes) -> int:
+        connection = self._established()
+        on_send = self.kernel.network.loop.on_send
+        if on_send is not None and not self._is_closing:  # a fault would strike the thread that closes
             on_send(connection.conduit.flow)
         return connection.send(data)
 
@@ -175,8 +180,9 @@ class TcpSocket(SimSocket):
         if flags and flags & MSG_WAITALL and self.timeout is None:
             return self._receive_all(size)
         # Not ``self.is_readable``, which under TLS also counts the records that OpenSSL has.
-        connection = self._established(partial(TcpSocket.is_readable, self), flags)
-        return connection.receive(size, peek=bool(flags and flags & socket.MSG_PEEK))
+        is_ready = partial(TcpSocket.is_readable, self)
+        peek = bool(flags and flags & socket.MSG_PEEK)
+        return self.call_when(is_ready, lambda: self._established().receive(size, peek=peek), self._wait_flags(flags))
 
     def _receive_all(self, size: int) -> bytes:
         data = b""

@@ -65,8 +65,7 @@ class TlsStream:
 
     def write(self, data: Any) -> int:
         """Send one record. It is encrypted only when the socket can take it, since that cannot be undone."""
-        self._socket.wait_until(self._socket.is_writable)
-        if not self._socket.is_writable():
+        if not self._socket.call_when(self._socket.is_writable, self._socket.is_writable):
             raise _would_block(writing=True)
         written: int = self._complete(lambda: self._tls.write(memoryview(data).cast("B")[:FULL_RECORD_BYTES]))
         return written

@@ -88,7 +88,9 @@ class UdpSocket(SimSocket):
         return data
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Any]:
-        self.wait_until(self.is_readable, flags)
+        return self.call_when(self.is_readable, partial(self._take_datagram, size, flags), flags)
+
+    def _take_datagram(self, size: int, flags: int) -> tuple[bytes, Any]:
         if self._error or not self._inbox:
             raise os_error(self._take_error() or errno.EAGAIN)
         data, origin = self._inbox[0] if flags & socket.MSG_PEEK else self._inbox.popleft()
