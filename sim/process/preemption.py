@@ -9,6 +9,7 @@ other calls come or go. The hook is ``sys.setprofile``, since coverage.py and de
 
 from __future__ import annotations
 
+import bdb
 import inspect
 import sqlite3
 import sys
@@ -33,6 +34,7 @@ CALLS_MAX = 10_000
 # No thread is switched below these. How often they run depends on hashes, log handlers and earlier imports.
 _IMPLICIT_METHODS = frozenset({"__del__", "__eq__", "__hash__", "__repr__", "__str__"})
 _ATOMIC_MODULES = frozenset({"logging", "importlib._bootstrap", "sim.process.sqlite"})
+_DEBUGGER_CALLS = frozenset({"breakpoint", "set_trace"})  # the debugger stops in whatever runs next
 
 
 class Preemption:
@@ -78,7 +80,7 @@ class Preemption:
                 callee = getattr(argument, "__name__", "")  # empty at the start of one of the app's functions
             calls += 1
             place = frame.f_code, frame.f_lineno, callee
-            if place not in visited and self._may_switch(thread, frame):
+            if place not in visited and callee not in _DEBUGGER_CALLS and self._may_switch(thread, frame):
                 visited.add(place)
                 if self._is_drawn(*place):
                     switches += 1
@@ -114,8 +116,15 @@ class Preemption:
             return
         self._fault.fire()
         self._scheduler.report("fault", f"{threading.current_thread().name} is preempted in {frame.f_code.co_name}")
+        tracer = sys.gettrace()
+        debugger = getattr(tracer, "__self__", None)
+        is_stepping = isinstance(debugger, bdb.Bdb) and debugger.stop_here(sys._getframe())
+        if is_stepping:
+            sys.settrace(None)  # the step would lead into the simulator
         # Main threads share one real thread, which Python would otherwise take to be inside a hook all the while.
         sys.call_tracing(thread.preempt, ())
+        if is_stepping:
+            sys.settrace(tracer)
 
 
 @stand_in(sqlite3.Connection, "create_function", "create_aggregate", "create_window_function", "create_collation")
