@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from mesh.transport.base import SECOND
 from sim.base.faults import Fault
 from sim.base.occurrence import Occurrence
-from sim.base.place import from_the_app
+from sim.base.place import from_the_app, suspects_among
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node import Disks, SimNode, WorldServices
@@ -282,8 +282,9 @@ class Host(SimNode["Node"]):
                 return
             self._history.on_error(self._world.now, error)
             has_worked = self._entry.name in _HAVE_STARTED and not self._has_lost_data
-            if not self.started and has_worked and self.shared_packages and not scheduler.is_isolated:
-                error.add_note(f"It has started before, and {advice_on(self.shared_packages)}")
+            suspects = suspects_among(self.shared_packages, error)
+            if not self.started and has_worked and suspects and not scheduler.is_isolated:
+                error.add_note(f"It has started before, and {advice_on(suspects)}")
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = _status_after(error)
         self._exit(process, status)

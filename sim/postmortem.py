@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from mesh.base.escaping import escape
 from sim.base.errors import Deadlock
+from sim.base.place import suspects_among
 from sim.host import Host
 from sim.node import SimNode
 from sim.process.scheduler import Scheduler
@@ -71,16 +72,15 @@ def format_states(states: Iterable[ProgramState]) -> str:
 def suspected_packages(programs: Iterable[SimNode[Any]], error: BaseException) -> set[str]:
     """Return the shared packages whose globals may have caused ``error``.
 
-    Shared state mostly shows as an exception or a wrong result. A wait that did not end points to a package only if an
-    error from it has ended a program.
+    A wait that did not end points to a package only if an error from it has ended a program.
     """
     if isinstance(error, NeverFired | KeyboardInterrupt):
         return set()
     suspects: set[str] = set()
     for program in programs:
         if isinstance(program, Host):
-            shared = {*program.shared_packages}
             if isinstance(error, NotReached | Deadlock):
-                shared &= program._history.error_packages
-            suspects |= shared
+                suspects |= program._history.error_packages.intersection(program.shared_packages)
+            else:
+                suspects |= suspects_among(program.shared_packages, error)
     return suspects

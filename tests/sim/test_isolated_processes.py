@@ -193,8 +193,10 @@ def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
 
 def test_a_failed_run_names_the_shared_packages_that_the_app_imports():
     Path("app.py").write_text("import json, gossamer, click, prometheus_client\ndef f():\n    import msgspec\nf()")
-    with pytest.raises(AssertionError, match=r"reload=\['msgspec'\]"), World(isolated=True) as world:
-        assert world.host("app", "app.py", share=["click"]).answers
+    with pytest.raises(KeyError, match=r"reload=\['msgspec'\]"), World(isolated=True) as world:
+        world.host("app", "app.py", share=["click"])
+        world.run_for(1)
+        raise KeyError("sales")
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])

@@ -2,6 +2,7 @@
 
 import signal
 import sys
+import traceback
 from pathlib import Path
 
 import pytest
@@ -140,6 +141,44 @@ def test_a_timeout_suggests_reloading_only_a_package_that_has_raised(library):
     library.write_text("names = ['a']\ndef claim(): names.pop()")
     assert "reload=" not in notes_after("import courier; from courier import absent", restart=True)
     assert "reload=['courier']" in notes_after("import click, courier; courier.claim()", restart=True)
+
+
+IN_A_GROUP = "async def main():\n    async with asyncio.TaskGroup():\n        assert 1 == 2" + RUN
+
+
+@pytest.mark.parametrize(
+    ("source", "is_advised"),
+    [
+        ("time.sleep(99)", False),  # the test's own assertion fails
+        ("assert 1 == 2", False),
+        ("courier.call(lambda: unittest.TestCase().assertEqual(1, 2))", False),
+        ("def work(): assert 1 == 2\nthreading.Thread(target=work).start()", False),
+        (IN_A_GROUP, False),
+        ("courier.claim()", True),
+        ("raise KeyError('sales')", True),
+    ],
+)
+def test_a_failed_assertion_suggests_reloading_only_the_package_that_has_it(library, source, is_advised):
+    library.write_text("def claim(): assert False, 'already claimed'\ndef call(function): function()")
+    Path("app.py").write_text(f"{IMPORTS}import courier, unittest\n{source}")
+    with pytest.raises((AssertionError, NodeFailed)) as failure, World(isolated=True) as world:
+        world.host("app", "app.py")
+        world.run_for(1)
+        raise AssertionError("a wrong result")
+    assert ("reload=" in "".join(failure.value.__notes__)) == is_advised
+
+
+def test_an_assertion_that_fails_at_a_restart_suggests_no_reloading(library):
+    library.write_text("starts = []")
+    Path("app.py").write_text(
+        f"{IMPORTS}import courier\nassert not courier.starts\ncourier.starts += [1]\ntime.sleep(99)"
+    )
+    with pytest.raises(NodeFailed) as failure, World() as world:
+        host = world.host("app", "app.py")
+        world.run_for(1)
+        host.kill()
+        host.restart()
+    assert "reload=" not in "".join(traceback.format_exception(failure.value))
 
 
 @pytest.mark.parametrize("isolated", [False, True])
