@@ -4,18 +4,22 @@ The pools of the standard library do not fit. ``multiprocessing.Pool`` waits for
 It also stops its workers while it holds the lock that they wait for, so one that gets SIGTERM just before that wait
 never runs its Python handler. ``ProcessPoolExecutor`` cannot end a running call before Python 3.14.
 
-Here each worker has its own pipe, and the end of that pipe wakes either side.
+Here each worker has its own pipe, and the end of that pipe wakes either side. A dispatcher process feeds and
+replaces the workers while the caller is busy. A thread could not do that: a new worker takes ``__main__`` and the
+working directory from its parent, and the caller may run a world meanwhile, whose hosts replace ``__main__``.
 """
 
 from __future__ import annotations
 
 import multiprocessing
+import signal
 import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from multiprocessing.connection import wait
+from multiprocessing.util import Finalize
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from sim.base.forks import CLEAN_UP_S, ChildDied, child_died
@@ -24,6 +28,7 @@ Item = TypeVar("Item")
 Value = TypeVar("Value")
 
 EXIT_S = CLEAN_UP_S + 5  # a worker first waits for its forked child, and is killed after this time
+AHEAD_MAX = 1000  # items per worker that may begin before the caller takes a result; a guess, which needs a few MB
 
 
 class _Raised(NamedTuple):
@@ -44,14 +49,26 @@ def _serve(pipe: Any, prepare: Callable[[], None], function: Callable[[Any], obj
             pipe.send(answer)
 
 
-class _Worker:
-    def __init__(self, prepare: Callable[[], None], function: Callable[[Any], object]) -> None:
+class _Child:
+    def __init__(self, main: Callable[..., None], *args: object) -> None:
         context = multiprocessing.get_context("spawn")
         self.pipe, its_end = context.Pipe()
-        self.process = context.Process(target=_serve, args=(its_end, prepare, function), daemon=True)
+        self.process = context.Process(target=main, args=(its_end, *args), daemon=True)
         self.answered = 0
         with its_end:
             self.process.start()
+
+    def send(self, message: object) -> None:
+        with suppress(OSError):  # ``receive`` reports a dead process
+            self.pipe.send(message)
+
+    def receive(self) -> Any:
+        """Return the next answer, or ``ChildDied`` if the process has ended without one."""
+        try:
+            return self.pipe.recv()
+        except (EOFError, OSError):
+            self.pipe.close()
+            return child_died(self.wait_for_exit(EXIT_S))
 
     def wait_for_exit(self, timeout_s: float) -> int:
         """Return the exit code. A process that still runs after the timeout is killed."""
@@ -76,63 +93,79 @@ class WorkerPool(Generic[Item, Value]):
         self._prepare = prepare
         self._size = size
         self._items_per_worker = items_per_worker
-        self._workers: list[_Worker] = []  # all that may still run: busy, idle, or exiting after their last item
-        self._idle: list[_Worker] = []
-        self._busy: dict[_Worker, int] = {}  # with the index of its item
+        self._exit_s = EXIT_S
+        self._workers: list[_Child] = []  # in the dispatcher's copy: all that are busy, idle, or still exiting
+        self._idle: list[_Child] = []
+        self._busy: dict[_Child, int] = {}  # with the index of its item
 
     def __enter__(self) -> WorkerPool[Item, Value]:
+        self._dispatcher = _Child(self._dispatch)
+        # This also runs if Python exits first. multiprocessing would then kill the dispatcher, and leave its workers.
+        self._stop = Finalize(None, self._stop_dispatcher, exitpriority=0)
         return self
 
     def __exit__(self, *_: object) -> None:
-        for worker in self._workers:
-            worker.process.terminate()
-            worker.pipe.close()
-        deadline = time.monotonic() + EXIT_S
-        for worker in self._workers:
-            worker.wait_for_exit(max(0.0, deadline - time.monotonic()))
+        self._stop()
+
+    def _stop_dispatcher(self) -> None:
+        self._dispatcher.send(None)  # closing is not enough, since a fork of this process may hold the pipe too
+        self._dispatcher.pipe.close()
+        self._dispatcher.wait_for_exit(self._exit_s + CLEAN_UP_S)
 
     def map(self, items: Sequence[Item]) -> Iterator[Value | ChildDied]:
-        """Yield the result for each item in order, or ``ChildDied`` if its worker has ended without one."""
-        unsent = deque(enumerate(items))
-        answers: dict[int, Value | ChildDied | _Raised] = {}
-        self._send(unsent)
+        """Yield the result for each item in order, or ``ChildDied`` if its worker has ended. Call this only once."""
+        self._dispatcher.send(items)
         for index in range(len(items)):
-            while index not in answers:
-                answers.update(self._receive())
-                self._send(unsent)
-            answer = answers.pop(index)
+            self._dispatcher.send(index)
+            answer = self._dispatcher.receive()
             if isinstance(answer, _Raised):
                 raise answer.error from RuntimeError(f"in a worker:\n{answer.traceback}")
             yield answer
 
-    def _send(self, unsent: deque[tuple[int, Item]]) -> None:
-        while unsent and len(self._busy) < self._size:
+    def _dispatch(self, caller: Any) -> None:
+        """The dispatcher's main function. It receives the items, then the index of each wanted answer, then None."""
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # the caller handles Ctrl-C
+        multiprocessing.current_process().daemon = False  # a daemon may have no children
+        with suppress(EOFError, ConnectionError):
+            self._answer_caller(caller)
+        for worker in self._workers:
+            worker.process.terminate()
+            worker.pipe.close()
+        deadline = time.monotonic() + self._exit_s
+        for worker in self._workers:
+            worker.wait_for_exit(max(0.0, deadline - time.monotonic()))
+
+    def _answer_caller(self, caller: Any) -> None:
+        unsent = deque(enumerate(caller.recv() or ()))
+        answers: dict[int, object] = {}
+        wanted: int | None = -1
+        while wanted is not None:
+            if wanted in answers:
+                caller.send(answers.pop(wanted))
+            self._send(unsent, last=wanted + AHEAD_MAX * self._size)
+            ready = wait([caller, *(worker.pipe for worker in self._busy)])
+            finished = [worker for worker in self._busy if worker.pipe in ready]
+            answers.update({self._busy.pop(worker): self._answer_of(worker) for worker in finished})
+            if caller in ready:
+                wanted = caller.recv()
+
+    def _send(self, unsent: deque[tuple[int, Item]], last: int) -> None:
+        while unsent and unsent[0][0] <= last and len(self._busy) < self._size:
             index, item = unsent.popleft()
             worker = self._idle.pop() if self._idle else self._start_worker()
             self._busy[worker] = index
-            with suppress(ConnectionError):  # ``_receive`` reports a dead worker
-                worker.pipe.send(item)
+            worker.send(item)
 
-    def _start_worker(self) -> _Worker:
+    def _start_worker(self) -> _Child:
         self._workers = [worker for worker in self._workers if worker.process.is_alive()]
-        worker = _Worker(self._prepare, self._function)
+        worker = _Child(_serve, self._prepare, self._function)
         self._workers.append(worker)
         return worker
 
-    def _receive(self) -> dict[int, Value | ChildDied | _Raised]:
-        """Wait until a worker has answered or ended, and return the answers by the index of their items."""
-        ready = wait([worker.pipe for worker in self._busy])
-        finished = [worker for worker in self._busy if worker.pipe in ready]
-        return {self._busy.pop(worker): self._answer_of(worker) for worker in finished}
-
-    def _answer_of(self, worker: _Worker) -> Value | ChildDied | _Raised:
-        try:
-            answer: Value | _Raised = worker.pipe.recv()
-        except (EOFError, OSError):
-            worker.pipe.close()
-            return child_died(worker.wait_for_exit(EXIT_S))
+    def _answer_of(self, worker: _Child) -> object:
+        answer = worker.receive()
         worker.answered += 1
-        if worker.answered == self._items_per_worker:
+        if worker.answered == self._items_per_worker or worker.pipe.closed:
             worker.pipe.close()  # so it exits
         else:
             self._idle.append(worker)

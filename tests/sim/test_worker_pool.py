@@ -3,8 +3,11 @@
 import multiprocessing
 import os
 import signal
+import subprocess
+import sys
 import time
 from collections import Counter
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -22,6 +25,8 @@ def perform(item):
         raise KeyError(number)
     if action == "wait":
         time.sleep(1e6)
+    if isinstance(action, Path):
+        (action / str(number)).touch()
     return number, os.getpid()
 
 
@@ -70,3 +75,51 @@ def test_a_busy_worker_that_ignores_sigterm_is_killed(monkeypatch):
     with WorkerPool(perform, ignore_sigterm, 1, None) as pool:
         _, pid = next(pool.map([("return", 0), ("wait", 1)]))
     assert pid not in [process.pid for process in multiprocessing.active_children()]
+    assert has_ended(pid)
+
+
+def has_ended(pid):
+    if os.name != "posix":
+        return True  # on Windows, ``kill`` cannot probe a process
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return True
+    return False
+
+
+def wait_for_files(folder, count):
+    deadline = time.monotonic() + 120  # only a pool that has stopped takes that long
+    while (done := len([*folder.iterdir()])) < count:
+        assert time.monotonic() < deadline, f"{done} of {count} items have run"
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("items_per_worker", [2, None])
+def test_workers_continue_while_the_caller_is_busy_elsewhere(items_per_worker, tmp_path, monkeypatch):
+    with WorkerPool(perform, prepare_nothing, 2, items_per_worker) as pool:
+        answers = pool.map([(tmp_path, number) for number in range(8)])
+        next(answers)
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "path", [])  # a simulated host has its own, which no new worker may inherit
+            wait_for_files(tmp_path, 8)
+        assert [number for number, _ in answers] == [*range(1, 8)]
+
+
+def test_workers_run_only_a_bounded_way_ahead(tmp_path):
+    ahead = worker_pool.AHEAD_MAX
+    with WorkerPool(perform, prepare_nothing, 1, None) as pool:
+        answers = pool.map([(tmp_path, number) for number in range(3 * ahead)])
+        for taken in range(1, 20):
+            next(answers)
+            wait_for_files(tmp_path, taken + ahead)
+    assert len([*tmp_path.iterdir()]) == taken + ahead
+
+
+def test_a_program_that_abandons_its_pool_exits_and_leaves_no_worker():
+    program = """from tests.sim.test_worker_pool import *
+pool = WorkerPool(perform, prepare_nothing, 1, None).__enter__()
+print(next(pool.map([("return", 0), ("wait", 1)]))[1])
+"""
+    root = Path(__file__).parents[2]
+    assert has_ended(int(subprocess.check_output([sys.executable, "-c", program], cwd=root)))
