@@ -16,7 +16,7 @@ from sim.world import World
 
 @dataclass(frozen=True)
 class Outcome:
-    """The result of one run. ``error`` is None if the scenario passed."""
+    """The result of one run. ``error`` is None if the scenario passed; the outcome itself is always true."""
 
     name: str
     seed: int
@@ -31,13 +31,17 @@ class Outcome:
     def explain(self) -> str:
         """Describe the result in one paragraph. The failure of an isolated world also lists its programs."""
         if self.error is None:
-            return f"{self.name} held with seed {self.seed}"
+            return f"{self.name} held with seed {self.seed}{self._caveat}"
         text = f"{self.name} broke: {describe_failure(self.error, with_values=True)} ({self.context()})"
         return f"{text}\n{format_states(self._programs)}" if self._programs else text
 
     @property
     def _programs(self) -> list[ProgramState]:
         return [] if self.world is None else self.world._postmortem
+
+    @property
+    def _caveat(self) -> str:
+        return f", but {self.world._missed}" if self.world is not None and self.world._missed else ""
 
     def context(self) -> str:
         """Describe the failure's source line, seed and virtual time."""

@@ -104,7 +104,7 @@ class Scenario:
         """Run the scenario with one seed. A failure is returned in the outcome, and not raised.
 
         ``plan`` selects a part of the run; its own seed is ignored. ``beside`` has the function's other arguments by
-        name: its ``self``, and its fixtures.
+        name: its ``self``, and its fixtures. If a plan passes after an edit, it runs again by the text of its lines.
         """
         __tracebackhide__ = _is_raised_elsewhere
         plan = replace(plan or Plan(), scenario=self.spelled, seed=seed)
@@ -128,6 +128,8 @@ class Scenario:
         broke = None
         if error is not None:
             broke = Broke(where(error), describe_failure(error), world.now, world.trace_hash, world.seed.unseed())
+        elif world._is_edited and plan.faults and plan.match_by is None:
+            return self.run(seed, keep_trace=keep_trace, plan=replace(plan, match_by="text"), beside=beside)
         return Outcome(
             self.name, seed, error, world.trace_hash, world.now, world.stats, list(world.trace.lines()), world, broke
         )

@@ -6,6 +6,7 @@ The faults of a single machine are in ``node.py``.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -60,6 +61,8 @@ class Trouble:
     def __init__(self) -> None:
         self.faults: list[Fault] = []
         self.planned: list[Planned] = []  # the faults that were drawn from the seed
+        self._copied_faults: list[Planned] = []  # those with a place that the test itself gave to a ``Nemesis``
+        self._is_edited = False  # whether line numbers and text have disagreed about the place of a fault
         self._draws = 0  # the calls of ``draw_plan`` so far
         self._naming = ""  # the key for new faults, inside ``naming``
 
@@ -125,6 +128,14 @@ class Trouble:
             raise NeverFired(text)
         # The recorded run ended before this check, and shrinking may have left a fault too little time to fire.
         return [f"{text}. A replay may be too short for that, so also run the whole seed {self.seed.value}"]
+
+    @property
+    def _missed(self) -> str:
+        """Names the recorded faults that did not strike, if any. One with length 0 did not in the recording either."""
+        faults = [*(self.plan.faults or ()), *self._copied_faults]
+        expected = Counter(fault.name or fault.kind for fault in faults if fault.length or not fault.is_aimed)
+        names = ", ".join(expected - Counter(fault.key.partition("#")[0] for fault in self.faults))
+        return f"{names} did not strike (its line is gone, or the run did not get there)" if names else ""
 
     # -- faults of the network ---------------------------------------------------------------------------------------
 

@@ -539,6 +539,9 @@ class World(TimeControl, Trouble, Generic[P]):
             self._ambient.warnings[problem.text] = problem.text
             if problem.may_be_intended and not self.scheduler.is_isolated:
                 self._only_shown.add(problem.text)
+        if missed := self._missed:
+            self._ambient.warnings[missed] = missed
+            self._only_shown.add(missed)
         self._tolerance.close()
         for callback in self.on_end:
             callback()

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Literal
 
 from sim.base.seed import Seed
 
@@ -33,7 +33,7 @@ class Planned:
     ``length`` for that place in the app's code, or with "" for one that the seed picks. It strikes there, and lasts
     ``seconds``.
 
-    Internal: ``draw``.
+    Internal: ``draw``, ``checksum``.
     """
 
     begin: int
@@ -43,6 +43,7 @@ class Planned:
     name: str = ""
     # Which call of ``draw_plan`` has drawn it, from 1. With 0, as in older replay files, every call returns it.
     draw: int = field(default=0, compare=False, repr=False)
+    checksum: str = field(default="", compare=False, repr=False)  # of the text of the lines that its place names
 
     @property
     def is_aimed(self) -> bool:
@@ -85,7 +86,7 @@ class Broke:
 class Plan:
     """The parts of a seed's run that a replay includes. By default it includes everything.
 
-    Internal: ``is_shrunk``, ``stopped_early``.
+    Internal: ``is_shrunk``, ``stopped_early``, ``match_by``.
     """
 
     scenario: str = ""
@@ -98,6 +99,7 @@ class Plan:
     broke: Broke | None = None
     is_shrunk: bool = False  # if so, the failure needs each of the remaining faults, unless ``stopped_early``
     stopped_early: bool = False  # whether shrinking reached its limit of runs with attempts left to make
+    match_by: Literal["numbers", "text"] | None = field(default=None, compare=False)  # of lines; None tries both
 
     def wants(self, operation: str) -> bool:
         """Whether the plan includes the client operation of this name."""
@@ -205,6 +207,7 @@ def _encode_fault(fault: Planned) -> dict[str, Any]:
         "length_s": fault.length / 1e9,
         "parameters": list(fault.parameters),
         **({"draw": fault.draw} if fault.draw else {}),
+        **({"checksum": fault.checksum} if fault.checksum else {}),
     }
 
 
@@ -217,6 +220,7 @@ def _decode_fault(fields: dict[str, Any]) -> Planned:
         parameters=parameters,
         name=str(fields.get("name", "")),
         draw=int(fields.get("draw", 0)),
+        checksum=str(fields.get("checksum", "")),
     )
 
 

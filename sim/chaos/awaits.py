@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import linecache
+import re
 import sys
+import zlib
 from bisect import insort
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
@@ -84,17 +86,25 @@ class Visit(NamedTuple):
             return ""
         return linecache.getline(self.frames[-1].f_code.co_filename, self.frames[-1].f_lineno).strip()
 
+    @property
+    def checksum(self) -> str:
+        """Identifies the place by the text of its lines, whose numbers an edit changes. Empty if it names no line."""
+        unnumbered, count = re.subn(r"\+-?\d+", "", self.place)
+        texts = [unnumbered, *map(_text_of, self.frames)]
+        return f"{zlib.crc32(ascii(texts).encode()):08x}" if count else ""
+
 
 @dataclass(slots=True, eq=False)
 class Trap:
     """A targeted fault that waits from ``begin`` to ``end`` for ``place``, or for a random place if that is empty.
 
-    ``strike`` returns False to continue waiting.
+    ``is_at`` recognises that place. ``strike`` returns False to continue waiting.
     """
 
     begin: int
     end: int
     place: str
+    is_at: Callable[[Visit], bool]
     strike: Callable[[Process, Visit], bool]
 
 
@@ -120,6 +130,7 @@ class Traps:
     def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed
         self._began = now
+        linecache.checkcache()  # the app may have been edited since an earlier run in this process
         rng = Random(seed.digest("nemesis/rate"))
         self._strikes_per_s = rng.choice(STRIKES_PER_S)
         self._rest_ns = round(rng.choice(RESTS_S) * SECOND)
@@ -242,14 +253,14 @@ class Traps:
             if len(places) >= PLACES_MAX:
                 return
             places[visit.place] = _PlaceStats(visit.weight, self._began - SECOND // 2)
-        for trap in self._due(machine, visit.place, process.loop.now):
+        for trap in self._due(machine, visit, process.loop.now):
             if trap.strike(process, visit):
                 self._traps[machine].remove(trap)
                 places[visit.place].strikes += 1
                 self._struck[machine] = process.loop.now
                 return
 
-    def _due(self, machine: str, name: str, now: int) -> list[Trap]:
+    def _due(self, machine: str, visit: Visit, now: int) -> list[Trap]:
         """Record a visit of a place, and return the traps that may strike at it.
 
         A trap that names its place, as in a replay, needs no luck. For the others, the chance is the rate of strikes,
@@ -258,7 +269,7 @@ class Traps:
         """
         places = self._places[machine]
         traps = self._traps[machine]
-        place = places[name]
+        place = places[visit.place]
         gap_s = min((now - place.visited) / SECOND, GAP_MAX_S)
         place.visited = now
         while traps and traps[0].end <= now:
@@ -268,10 +279,10 @@ class Traps:
             return []
         least = PLACES_MIN if now < self._began + 2 * SECOND else 1
         share = place.weight * LOW_WEIGHT**place.strikes / max(least, sum(other.weight for other in places.values()))
-        drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
+        drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{visit.place}/{now}", 4), "big") / (1 << 32)
         has_rested = now >= self._struck.get(machine, self._began) + self._rest_ns
         is_drawn = has_rested and drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
-        return [trap for trap in waiting if (trap.place == name if trap.place else is_drawn)]
+        return [trap for trap in waiting if (trap.is_at(visit) if trap.place else is_drawn)]
 
 
 def waits_in_app(process: Process) -> bool:
@@ -316,6 +327,15 @@ def _visit(process: Process, handle: Any, is_over: bool) -> Visit | None:
 def _place_of(frames: Sequence[FrameType | _FrameSnapshot]) -> str:
     """Name a place. Lines count from the start of their function, so that a replay survives edits elsewhere."""
     return ">".join(f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames)
+
+
+def _text_of(frame: FrameType | _FrameSnapshot) -> str:
+    """Return the frame's line without a comment, and its rank among the equal lines of its function."""
+    code = frame.f_code
+    numbers = {number for _, _, number in code.co_lines() if number and number < frame.f_lineno}
+    lines = [linecache.getline(code.co_filename, number) for number in (*numbers, frame.f_lineno)]
+    texts = [line.partition("#")[0].strip() for line in lines]
+    return f"{texts.count(texts[-1])} {texts[-1]}"
 
 
 def describe_calls(frames: Sequence[FrameType | _FrameSnapshot]) -> str:

@@ -307,21 +307,30 @@ class Nemesis:
             if self._is_quiet() or not act(planned, program, seconds, visit):
                 return False
             self._unstruck.pop(trap, None)
-            begin = world.loop.now - self._began
+            struck = replace(planned, begin=world.loop.now - self._began, length=TARGET_WAIT_NS)
             parameters = (name, mark, visit.place, seconds)
-            self._record(replace(planned, begin=begin, length=TARGET_WAIT_NS, parameters=parameters))
+            self._record(replace(struck, parameters=parameters, checksum=visit.checksum))
             return True
 
         self._record(replace(planned, length=0))
         begin = self._began + planned.begin
         traps = self._connection_traps if is_of_connection else self._traps
-        trap = Trap(begin, begin + planned.length, wanted, strike)
+        trap = Trap(begin, begin + planned.length, wanted, partial(self._is_at, planned), strike)
         traps.add(name, trap)
+        if wanted and planned not in (world.plan.faults or ()):  # the test has taken it from a replay file
+            world._copied_faults.append(planned)
         if planned.name in self._drawn and not is_of_connection:
             self._unstruck[trap] = planned
         world.loop.on_wait = self._traps.on_wait
         world.loop.on_call = self._traps.on_call
         world.loop.on_send = self._on_send
+
+    def _is_at(self, planned: Planned, visit: Visit) -> bool:
+        """Whether the app is at the recorded place of a fault. Files of 0.7 have no checksum."""
+        by_numbers = visit.place == planned.parameters[2]
+        by_text = visit.checksum == planned.checksum if planned.checksum else by_numbers
+        self._world._is_edited |= by_text != by_numbers
+        return by_text if self._world.plan.match_by == "text" else by_numbers
 
     def _on_send(self, flow: Flow) -> None:
         if self._world._server_hosts:

@@ -11,11 +11,14 @@ import json
 import logging
 import os
 import shutil
+import subprocess
+import sys
 import textwrap
 import time
 from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -50,7 +53,9 @@ from sim.tools.swarm import swarm as run_swarm
 APP_RUNS_MAX = 100  # runs that `app` and `swarm` spend on reducing a failure; `shrink` goes further
 DASK_WITHIN_S = 10  # timeout for connecting to the scheduler
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
+REPLAY_BY_TEXT = "import sim.tools.cli, mesh.cli.__main__ as root; sim.tools.cli._by_text = True; root.main()"
 SEED = click.IntRange(0, (1 << 64) - 1)
+_by_text = False  # whether this process is the second run of a replay
 
 
 class _ScenarioName(click.ParamType):  # type: ignore[type-arg]  # generic in the newest click only
@@ -258,14 +263,22 @@ def run(name: str, seed: int, trace: Path | None, save: Path | None, report: Pat
 def replay(file: str, trace: Path | None, report: Path | None, as_json: bool) -> None:
     """Repeat the run in a replay file.
 
-    The nodes, faults, operations and times are the same. The exit codes are those of run."""
-    plan = _load_plan(file)
+    The nodes, faults, operations and times are the same. If it passes after an edit, it runs again with each fault at
+    the line that has the recorded text. The exit codes are those of run."""
+    plan = replace(_load_plan(file), match_by="text" if _by_text else "numbers")
     scenario = find(plan.scenario)
     outcome, took = _run_plan(scenario, plan, trace, report, f"gossamer sim replay {file}")
+    if outcome.error is None and outcome.world is not None and outcome.world._is_edited and not _by_text:
+        say("the run passes by line numbers, but the app was edited: repeating it by the text of the lines", err=True)
+        given = {f"--trace={trace}": trace, f"--report={report}": report, "--json": as_json}
+        arguments = ["sim", "replay", *(option for option, value in given.items() if value), "--", file]
+        # In a new process, since globals that the first run has changed could make the second one fail.
+        raise SystemExit(subprocess.call([sys.executable, "-BPc", REPLAY_BY_TEXT, *arguments]))
     recorded = plan.broke
     if recorded is not None and not as_json:
         if outcome.broke is None:
-            say(f"the run passes now; the recorded failure was: {recorded.text}", err=True)
+            say(f"the run passes now{outcome._caveat}; the recorded failure was: {recorded.text}", err=True)
+            say(f"an edit can also hide a bug, so check a fix with gossamer sim swarm {plan.scenario}", err=True)
         elif outcome.broke == recorded:
             say("the same run to the byte, and to its last random draw")
         elif outcome.broke.where == recorded.where:

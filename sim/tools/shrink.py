@@ -61,6 +61,8 @@ class _Run:
     effective: frozenset[str]  # the keys of the faults that took effect
     operations: list[str]
     waits: list[int]
+    is_edited: bool  # whether the text of the lines would have placed a fault elsewhere
+    caveat: str  # names the faults that did not strike
 
     @property
     def broke(self) -> Broke | None:
@@ -75,7 +77,8 @@ def _run(scenario: Scenario, plan: Plan) -> _Run:
     faults = {fault.key: fault.muted for fault in world.faults}
     size = Size(sum(not muted for muted in faults.values()), len(world.nodes), len(world.operations), outcome.seconds)
     effective = frozenset(fault.key for fault in world.faults if fault.fired and not fault.muted)
-    return _Run(outcome.plan(), size, faults, effective, world.operations, world.waits)
+    whole = replace(outcome.plan(), match_by=plan.match_by)
+    return _Run(whole, size, faults, effective, world.operations, world.waits, world._is_edited, outcome._caveat)
 
 
 class Holds(Exception):
@@ -107,9 +110,12 @@ class Shrinker:
 
     def run(self) -> Shrunk:
         """Return the smallest failing plan that was found. Raises ``Holds`` if the original run passes."""
-        outcome = self._run_plan(self._original)
+        outcome = self._run_plan(replace(self._original, match_by="numbers"))
+        if outcome.broke is None and outcome.is_edited:
+            outcome = self._run_plan(replace(self._original, match_by="text"))
         if outcome.broke is None:
-            raise Holds(f"{self._scenario.name} passes with seed {self._original.seed}: there is nothing to shrink")
+            seed = self._original.seed
+            raise Holds(f"{self._scenario.name} passes with seed {seed}{outcome.caveat}: there is nothing to shrink")
         self._failure = outcome.broke
         self._best = outcome
         self._plan = outcome.plan
