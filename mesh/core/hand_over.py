@@ -6,12 +6,15 @@ All kinds of data move at the same time, until the same deadline. The node then 
 from __future__ import annotations
 
 import asyncio
+import inspect
+import logging
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from math import inf
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from mesh.base.callbacks import log
-from mesh.core.extension import Context
+from mesh.core.extension import Context, Extension
 from mesh.core.runtime import Runtime
 from mesh.state.replica.logs.secret_change import META
 from mesh.transport.base import Storage
@@ -21,6 +24,8 @@ from mesh.transport.base import Storage
 IDLE_ROUNDS_MIN = 3
 SHORT_RUNS = b"short runs"  # in ``META``: how often the node has stopped during its search, with undelivered writes
 SHORT_RUNS_WARNED = 3  # a test's directory has fewer runs, and so gets no warning
+
+node_log = logging.getLogger("gossamer.node")
 
 
 class Round(NamedTuple):
@@ -83,7 +88,7 @@ def count_short_run(runtime: Runtime, storage: Storage, data: str) -> None:
         return
     runtime.spaces.keep([(META, SHORT_RUNS, runs.to_bytes())])
     if runs == SHORT_RUNS_WARNED:
-        log.warning(
+        node_log.warning(
             "this node has stopped %d times before it could find a member, so its writes may be only in %s. To deliver "
             "them, wait for node.space().ready() before it stops. If it has no mesh, pass discovery=False",
             runs,
@@ -96,3 +101,34 @@ def fate(context: Context) -> str:
     if context.peers[context.id].has_disk:
         return "they stay on its disk until it starts again"
     return "it has no disk, so they may be lost"
+
+
+async def run_phase(
+    extension: Extension, phase: Callable[[float], Coroutine[Any, Any, None]], argument: float, within_s: float
+) -> None:
+    """Run one phase of a stop. An extension that fails or hangs in it is logged, and does not hold up the others."""
+
+    async def run() -> None:
+        result = phase(argument)
+        if inspect.isawaitable(result):  # a phase with nothing to await may be a plain function
+            await result
+
+    name = f"{type(extension).__name__}.{phase.__name__}"
+    task = asyncio.ensure_future(run())
+    try:
+        await asyncio.wait([task], timeout=within_s)
+    finally:
+        is_late = task.cancel()  # it is not awaited again, since it may ignore this
+    if is_late:
+        node_log.error("%s was cancelled after %g s; shutdown continues", name, within_s)
+    elif task.cancelled() or task.exception() is not None:
+        error = None if task.cancelled() else task.exception()
+        node_log.error("%s failed; shutdown continues", name, exc_info=error)
+
+
+def has_data(extension: Extension) -> bool:
+    try:
+        return extension.has_data
+    except Exception:
+        node_log.exception("%s.has_data failed; shutdown continues", type(extension).__name__)
+        return True

@@ -34,8 +34,7 @@ from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
 from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
-from mesh.core.extension_calls import close_extension, has_data, open_extension, run_phase
-from mesh.core.hand_over import count_short_run, report
+from mesh.core.hand_over import count_short_run, has_data, report, run_phase
 from mesh.core.handles import SharedState
 from mesh.core.known_addresses import Known, KnownAddresses
 from mesh.core.listening import is_listening_at, listen
@@ -411,7 +410,7 @@ class CoreNode(SharedState, Messenger, Membership):
         )
         extensions = [*self._extensions.values()]
         for extension in extensions:
-            open_extension(extension, self._context)
+            _open(extension, self._context)
         for extension in extensions:
             extension.start()
         if not self._is_keeper:
@@ -425,7 +424,7 @@ class CoreNode(SharedState, Messenger, Membership):
     def _end(self, runtime: Runtime) -> None:
         """Close the extensions. From here on calls raise ``Closed``, and readers end."""
         for extension in reversed([*self._extensions.values()]):
-            close_extension(extension)
+            _close(extension)
         self._remember(runtime)
         runtime.delivery.out.is_draining = True
         self._runtime = None
@@ -540,10 +539,10 @@ class CoreNode(SharedState, Messenger, Membership):
             found = kind()
             if self._context is not None:
                 try:
-                    open_extension(found, self._context)
+                    _open(found, self._context)
                     found.start()
                 except BaseException:
-                    close_extension(found)
+                    _close(found)
                     raise
             self._insert(found)
         return cast(E, found)
@@ -763,3 +762,16 @@ def system_env(*, tune_interpreter: bool = False) -> Env:
     from mesh.transport.system_env import SystemEnv
 
     return SystemEnv(open_storage, tune_interpreter=tune_interpreter)
+
+
+def _open(extension: Extension, context: Context) -> None:
+    Extension.open(extension, context)  # in case the subclass does not call ``super().open``
+    extension.open(context)
+
+
+def _close(extension: Extension) -> None:
+    try:
+        extension.close()
+    except Exception:
+        log.exception("%s.close failed; shutdown continues", type(extension).__name__)
+    Extension.close(extension)
