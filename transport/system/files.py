@@ -8,7 +8,7 @@ import select
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from io import FileIO
@@ -91,13 +91,17 @@ def replace(source: Path, target: Path) -> None:
 
 
 def write_atomically(
-    target: Path, data: bytes, *, draft: Path, create: Callable[[Path], BinaryIO] = lambda path: path.open("xb")
+    target: Path,
+    data: bytes | Iterable[bytes],
+    *,
+    draft: Path,
+    create: Callable[[Path], BinaryIO] = lambda path: path.open("xb"),
 ) -> None:
     """Replace ``target`` durably, by way of the temporary file ``draft``. A crash leaves the old or the new content."""
     remove(draft)
     try:
         with create(draft) as file:
-            file.write(data)
+            file.writelines([data] if isinstance(data, bytes) else data)
             file.flush()
             os.fsync(file.fileno())
         replace(draft, target)

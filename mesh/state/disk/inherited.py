@@ -8,7 +8,9 @@ gives each database a new inode.
 from __future__ import annotations
 
 import os
-import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from mesh.base.pinned_path import file_identity
@@ -19,15 +21,15 @@ from mesh.transport.system.private_files import create_private
 _OPENERS: dict[tuple[int, int] | None, int] = {}  # the id of the process that has opened each open database
 
 
-def record_open(database: Path) -> tuple[int, int] | None:
-    """Record that this process has opened ``database``. Returns the argument for ``record_closed``."""
+@contextmanager
+def opened_here(database: Path) -> Iterator[None]:
+    """Record that this process has ``database`` open."""
     identity = file_identity(database)
     _OPENERS[identity] = os.getpid()
-    return identity
-
-
-def record_closed(identity: tuple[int, int] | None) -> None:
-    _OPENERS.pop(identity, None)
+    try:
+        yield
+    finally:
+        _OPENERS.pop(identity, None)
 
 
 def renew_if_inherited(database: Path, draft: Path) -> None:
@@ -37,17 +39,8 @@ def renew_if_inherited(database: Path, draft: Path) -> None:
     """
     if _OPENERS.get(file_identity(database), os.getpid()) == os.getpid():
         return
-    folder = database.parent
-    remove_mirrors(folder)  # they are derived from the database
+    remove_mirrors(database.parent)  # they are derived from the database
     # It comes last, so that the next try repeats all after a failure.
-    for path in sorted(folder.glob("*.db"), key=lambda path: path == database):
-        files.remove(draft)
-        try:
-            with path.open("rb") as source, create_private(draft) as copy:
-                shutil.copyfileobj(source, copy)
-                copy.flush()
-                os.fsync(copy.fileno())
-            files.replace(draft, path)
-        finally:
-            files.remove(draft)
-    files.sync_folder(folder)
+    for path in sorted(database.parent.glob("*.db"), key=lambda path: path == database):
+        with path.open("rb") as source:
+            files.write_atomically(path, iter(partial(source.read, 1 << 20), b""), draft=draft, create=create_private)

@@ -29,7 +29,7 @@ from mesh.state.disk.broken_files import (
 )
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
 from mesh.state.disk.fork_gate import GATE
-from mesh.state.disk.inherited import record_closed, record_open, renew_if_inherited
+from mesh.state.disk.inherited import opened_here, renew_if_inherited
 from mesh.state.disk.lost_data import LOSSES, read_losses
 from mesh.state.disk.space_budget import SpaceBudget, pragma
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, KEY, SHRINKABLE, VALUE, checksum, create_table, tables_in
@@ -151,7 +151,7 @@ class SqliteStorage:
             self._opened.callback(self._budget.close)
             renew_if_inherited(self._path, draft=self.directory / COMPACTED)
             self._open_writer(is_thorough)
-            self._opened.callback(record_closed, record_open(self._path))
+            self._opened.enter_context(opened_here(self._path))
             self._opened.callback(self._writer.close)
             self._suspect.unlink(missing_ok=True)
             self._shrink()
