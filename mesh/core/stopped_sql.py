@@ -15,12 +15,13 @@ from crdt.tables.index import Index
 from crdt.tables.mirror_database import Connection, Failure, Snapshot
 from crdt.tables.rows import Rows
 from crdt.tables.sql_results import SqlResult
-from crdt.tables.sql_tables import TableModel, columns_of
+from crdt.tables.sql_tables import TableModel
 from crdt.tables.statement import Checked, Fields, check, run, view
 from mesh.base.state_config import StateConfig
 from mesh.core.stopped_node import StoredSpace
 from mesh.state.disk.index_files import IndexFiles
 from mesh.state.disk.temporary_space import CHECK_NS_MIN, TemporarySpace
+from mesh.state.replica.statements import fields_of
 from mesh.state.replica.table_models import stored_models
 from mesh.transport.base import SECOND, StorageFault
 
@@ -36,7 +37,7 @@ def read_models(directory: Path, stored: StoredSpace) -> dict[str, TableModel]:
 
 def run_statement(doc: Document, statement: str, models: Mapping[str, TableModel]) -> SqlResult:
     """Run a statement without parameters. Raises ``InvalidValue`` and ``StorageFault``."""
-    fields = {key: tuple(column.name for column in columns_of(given.model)) for key, given in models.items()}
+    fields = fields_of(models)
     checked = check(statement, 0, fields)
     indexes = [Rows(doc, key, models[key].model, models[key].index).index() for key in checked.tables]
     with ExitStack() as cleanup:
@@ -78,10 +79,7 @@ def _run(snapshot: Snapshot, views: dict[str, str], checked: Checked) -> tuple[t
             running = thread.submit(run, snapshot, views, checked, (), lambda: is_ended)
             while wait([running], CHECK_EVERY_S).not_done:
                 if temporary.is_running_out(time.monotonic_ns()):
-                    raise InvalidValue(
-                        "the statement was interrupted before its temporary files filled the volume of "
-                        f"{temporary.folder}: sort fewer rows, or set SQLITE_TMPDIR to a larger volume"
-                    )
+                    raise temporary.error()
                 if time.monotonic() >= deadline:
                     raise InvalidValue(
                         f"the statement was interrupted after {TIMEOUT_S:g} s: "

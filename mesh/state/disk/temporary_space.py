@@ -9,6 +9,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from crdt import InvalidValue
 from mesh.state.disk.volume import DiskSpace
 from mesh.transport.base import MILLISECOND
 from mesh.transport.system.files import sqlite_temporary_folder, write_counter
@@ -30,6 +31,12 @@ class TemporarySpace:
         self._bytes_written = write_counter()
         self._written_before: int | None = None
         self._most_free = 0
+
+    def error(self) -> InvalidValue:
+        return InvalidValue(
+            f"the statement was interrupted before its temporary files filled the volume of {self.folder}: check that "
+            "each join has a condition, sort fewer rows, or start with SQLITE_TMPDIR on a larger volume"
+        )
 
     def is_running_out(self, now_ns: int) -> bool:
         """Check the volume, if that is due. It never is in the simulator, where a statement takes no time."""

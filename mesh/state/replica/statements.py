@@ -203,7 +203,7 @@ class Statements:
         draft = path.with_name(f".{path.name:.40}.{self._env.entropy(8).hex()}")
         self._warn_of_unopened(path)
         tables = dict(self.models.own)
-        for key, reason in unreadable_tables(_fields_of(tables)).items():
+        for key, reason in unreadable_tables(fields_of(tables)).items():
             log.warning("the copy %s leaves out the table %r, since %s", path, key, reason)
             del tables[key]
 
@@ -274,7 +274,7 @@ class Statements:
         identity = (request.text, len(request.parameters), *((key, given.model) for key, given in models.items()))
         checked = self._checked.pop(identity, None)
         if checked is None:
-            fields = _fields_of(models)
+            fields = fields_of(models)
             job = _Job()
             await self._take_slot(job)
             checked = await self._in_thread(job, partial(check, request.text, len(request.parameters), fields))
@@ -407,7 +407,7 @@ class Statements:
             job.interrupt(self._too_slow())
             return
         if temporary is not None and temporary.is_running_out(now_ns):
-            job.failure = _out_of_space(temporary)  # raised when its thread is done, and the space is free again
+            job.failure = temporary.error()  # raised when its thread is done, and the space is free again
             job.interrupt()
         due_ns = now_ns + CHECK_NS_MIN if temporary is None else temporary.due_ns
         job.timer = self._env.call_at(min(due_ns, deadline_ns), partial(self._enforce_limits, job, deadline_ns))
@@ -427,7 +427,7 @@ class Statements:
             if now_ns == began_ns and steps * STEP_NS > self._timeout_s * SECOND:
                 job.failure = self._too_slow()
             elif temporary.is_running_out(now_ns):  # the loop may be blocked
-                job.failure = _out_of_space(temporary)
+                job.failure = temporary.error()
             GATE.let_fork()  # SQLite holds none of its global locks during this call
             return job.failure is not None or job.is_interrupted
 
@@ -443,12 +443,5 @@ class Statements:
         )
 
 
-def _fields_of(models: Mapping[str, TableModel]) -> dict[str, tuple[str, ...]]:
+def fields_of(models: Mapping[str, TableModel]) -> dict[str, tuple[str, ...]]:
     return {key: tuple(column.name for column in columns_of(given.model)) for key, given in models.items()}
-
-
-def _out_of_space(temporary: TemporarySpace) -> InvalidValue:
-    return InvalidValue(
-        f"the statement was interrupted before its temporary files filled the volume of {temporary.folder}: check "
-        "that each join has a condition, sort fewer rows, or start the node with SQLITE_TMPDIR on a larger volume"
-    )
