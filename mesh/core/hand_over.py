@@ -25,7 +25,7 @@ IDLE_ROUNDS_MIN = 3
 SHORT_RUNS = b"short runs"  # in ``META``: how often the node has stopped during its search, with undelivered writes
 SHORT_RUNS_WARNED = 3  # a test's directory has fewer runs, and so gets no warning
 
-node_log = logging.getLogger("gossamer.node")
+node_logger = logging.getLogger("gossamer.node")
 
 
 class Round(NamedTuple):
@@ -88,7 +88,7 @@ def count_short_run(runtime: Runtime, storage: Storage, data: str) -> None:
         return
     runtime.spaces.keep([(META, SHORT_RUNS, runs.to_bytes())])
     if runs == SHORT_RUNS_WARNED:
-        node_log.warning(
+        node_logger.warning(
             "this node has stopped %d times before it could find a member, so its writes may be only in %s. To deliver "
             "them, wait for node.space().ready() before it stops. If it has no mesh, pass discovery=False",
             runs,
@@ -120,15 +120,15 @@ async def run_phase(
     finally:
         is_late = task.cancel()  # it is not awaited again, since it may ignore this
     if is_late:
-        node_log.error("%s was cancelled after %g s; shutdown continues", name, within_s)
+        node_logger.error("%s was cancelled after %g s; shutdown continues", name, within_s)
     elif task.cancelled() or task.exception() is not None:
         error = None if task.cancelled() else task.exception()
-        node_log.error("%s failed; shutdown continues", name, exc_info=error)
+        node_logger.error("%s failed; shutdown continues", name, exc_info=error)
 
 
 def has_data(extension: Extension) -> bool:
     try:
         return extension.has_data
     except Exception:
-        node_log.exception("%s.has_data failed; shutdown continues", type(extension).__name__)
+        node_logger.exception("%s.has_data failed; shutdown continues", type(extension).__name__)
         return True

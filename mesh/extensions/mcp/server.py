@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
-from importlib.metadata import PackageNotFoundError, version
 from typing import Any, cast
 
 import anyio
@@ -16,6 +15,7 @@ from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
 
+from mesh.base.version import own_version
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.large_values import check_bytes, pack
 from mesh.extensions.gateway.base.mesh_access import Offer
@@ -62,7 +62,7 @@ class ToolServer:
         self._stopping = Stopping()
         self._listeners: set[ListenHandler] = set()
         self.server = Server(
-            name, version=_version(), instructions=INSTRUCTIONS, on_list_tools=self._list, on_call_tool=self._call,
+            name, version=own_version(), instructions=INSTRUCTIONS, on_list_tools=self._list, on_call_tool=self._call,
             on_subscriptions_listen=self._listen, get_tool_input_schema=_no_headers,
         )  # fmt: skip
 
@@ -246,12 +246,6 @@ class MCPGateway(Endpoint):
 
     def _access(self, request: Any) -> ToolAccess:
         return cast(ToolAccess, NodeToolAccess.for_caller(self._node, request.scope[CALLER], is_known=self.is_known))
-
-
-def _version() -> str:
-    with suppress(PackageNotFoundError):
-        return version("gossamer")
-    return "source"
 
 
 def _tool(name: str, target: Target, offer: Offer) -> types.Tool:
