@@ -22,15 +22,12 @@ class PinnedPath:
         if self._folder is None:
             return self._given
         # The old name is tried first, because another thread may change the working directory at any moment.
-        if not self._is_pinned_folder(self._folder):
+        if file_identity(self._folder) != self._identity:
             with suppress(OSError):  # the working directory was removed
                 current = Path.cwd()
-                if self._is_pinned_folder(current):
+                if file_identity(current) == self._identity:
                     self._folder = current
         return self._folder / self._given
-
-    def _is_pinned_folder(self, folder: Path) -> bool:
-        return file_identity(folder) == self._identity
 
 
 def file_identity(path: Path) -> tuple[int, int] | None:

@@ -8,8 +8,6 @@ gives each database a new inode.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -18,18 +16,7 @@ from mesh.state.disk.index_files import remove_mirrors
 from mesh.transport.system import files
 from mesh.transport.system.private_files import create_private
 
-_OPENERS: dict[tuple[int, int] | None, int] = {}  # the id of the process that has opened each open database
-
-
-@contextmanager
-def opened_here(database: Path) -> Iterator[None]:
-    """Record that this process has ``database`` open."""
-    identity = file_identity(database)
-    _OPENERS[identity] = os.getpid()
-    try:
-        yield
-    finally:
-        _OPENERS.pop(identity, None)
+OPENERS: dict[object, int] = {}  # the id of the process that has opened each open database, by its ``file_identity``
 
 
 def renew_if_inherited(database: Path, draft: Path) -> None:
@@ -37,7 +24,7 @@ def renew_if_inherited(database: Path, draft: Path) -> None:
 
     The caller holds the directory's lock. Raises ``OSError``, and has then lost nothing.
     """
-    if _OPENERS.get(file_identity(database), os.getpid()) == os.getpid():
+    if OPENERS.get(file_identity(database), os.getpid()) == os.getpid():
         return
     remove_mirrors(database.parent)  # they are derived from the database
     # It comes last, so that the next try repeats all after a failure.

@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, TypeVar
 
-from mesh.base.pinned_path import PinnedPath
+from mesh.base.pinned_path import PinnedPath, file_identity
 from mesh.base.sizes import show_size
 from mesh.state.disk.broken_files import (
     SQLITE_ERRORS,
@@ -29,7 +29,7 @@ from mesh.state.disk.broken_files import (
 )
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
 from mesh.state.disk.fork_gate import GATE
-from mesh.state.disk.inherited import opened_here, renew_if_inherited
+from mesh.state.disk.inherited import OPENERS, renew_if_inherited
 from mesh.state.disk.lost_data import LOSSES, read_losses
 from mesh.state.disk.space_budget import SpaceBudget, pragma
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, KEY, SHRINKABLE, VALUE, checksum, create_table, tables_in
@@ -151,7 +151,6 @@ class SqliteStorage:
             self._opened.callback(self._budget.close)
             renew_if_inherited(self._path, draft=self.directory / COMPACTED)
             self._open_writer(is_thorough)
-            self._opened.enter_context(opened_here(self._path))
             self._opened.callback(self._writer.close)
             self._suspect.unlink(missing_ok=True)
             self._shrink()
@@ -163,7 +162,9 @@ class SqliteStorage:
             keep(self)
             protect_sqlite_log(self._path)
             beside = (self.directory / name for name in (FILE, FILE + "-wal", LOCK))
-            self._files = {path.name: _identity(path) for path in beside if path.exists()}
+            self._files = {path.name: file_identity(path) for path in beside if path.exists()}
+            OPENERS[self._files[FILE]] = os.getpid()
+            self._opened.callback(OPENERS.pop, self._files[FILE], None)
             self._recall_damage()
         except (sqlite3.Error, OSError) as broken:
             self._opened.close()
@@ -341,12 +342,10 @@ class SqliteStorage:
         directory = self.directory
         for name, identity in self._files.items():
             path = directory / name
-            try:
-                if _identity(path) == identity:
-                    continue
-                what = "was replaced"
-            except OSError as gone:
-                what = f"disappeared ({gone.strerror})"
+            found = file_identity(path)
+            if found == identity:
+                continue
+            what = "disappeared or became inaccessible" if found is None else "was replaced"
             raise StorageFault(
                 f"{path} {what} while its node was running; nothing was written. Put the original back to resume, or "
                 "restart the node to use the current files"
@@ -603,9 +602,3 @@ def _is_index_right_around(connection: sqlite3.Connection, table: str, key: byte
         if connection.execute(select, (key,)).fetchall() == [(0,)]:
             return False
     return True
-
-
-def _identity(path: Path) -> tuple[int, int]:
-    """Return the device and inode, which distinguish a file from a replacement with the same name."""
-    found = path.stat()
-    return found.st_dev, found.st_ino
