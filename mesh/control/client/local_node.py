@@ -25,25 +25,18 @@ class LocalNode:
         self._directory: PinnedPath | None = None  # once a node was found there, so that it is found after os.chdir
 
     def __call__(self) -> tuple[Mesh, tuple[str, ...]]:
-        if self._data is None:
-            return locate(None, self._mesh or own_mesh())
-        if self._directory is not None:
-            return locate(self._directory(), self._mesh)
-        found = locate(self._data, self._mesh)
-        if is_running(self._data):
-            self._directory = PinnedPath(self._data)
-        return found
-
-
-def locate(node: Path | None, mesh: str | None) -> tuple[Mesh, tuple[str, ...]]:
-    """Return the local node's mesh keys and addresses. This blocks. Raises ``MeshUnreachable``."""
-    try:
-        with connect(node, mesh, is_any=True) as control:
-            found = control.ask("admission", wait=ANSWER_S)
-    except ControlError as failed:
-        remedy = failed.remedy.replace("--data ", "data=")
-        raise MeshUnreachable(f'{failed.text} ({remedy}; or give join="HOST:PORT" of a member)') from None
-    keys = Mesh(**found["mesh"])
-    if "charter" in found:
-        keys = InvitedMesh(**found["mesh"], identity=Identity(found["seed"]), statements=[found["charter"]])
-    return keys, tuple(sorted(found["addresses"], key=lambda each: not is_loopback(each)))
+        """Return the node's mesh keys and addresses. This blocks. Raises ``MeshUnreachable``."""
+        node = self._data if self._directory is None else self._directory()
+        mesh = self._mesh or (own_mesh() if node is None else None)
+        try:
+            with connect(node, mesh, is_any=True) as control:
+                found = control.ask("admission", wait=ANSWER_S)
+        except ControlError as failed:
+            remedy = failed.remedy.replace("--data ", "data=")
+            raise MeshUnreachable(f'{failed.text} ({remedy}; or give join="HOST:PORT" of a member)') from None
+        if node is not None and self._directory is None and is_running(node):
+            self._directory = PinnedPath(node)
+        keys = Mesh(**found["mesh"])
+        if "charter" in found:
+            keys = InvitedMesh(**found["mesh"], identity=Identity(found["seed"]), statements=[found["charter"]])
+        return keys, tuple(sorted(found["addresses"], key=lambda each: not is_loopback(each)))
