@@ -82,7 +82,7 @@ class Tls:
         versions = self._stat_files()
         if versions != self._versions:
             self._versions = versions
-            certificate, key, clients = (file and file() for file in self._files)
+            certificate, key, clients = (None if file is None else file() for file in self._files)
             assert certificate is not None
             try:
                 self._latest = Tls(certificate, key, clients=clients)
