@@ -11,7 +11,7 @@ its fixtures, and changes no test that takes none.
 
 from __future__ import annotations
 
-import secrets
+import os
 import shlex
 import sys
 from collections import Counter
@@ -146,7 +146,7 @@ def own_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give the test's new nodes and clients a random mesh name instead of "default", also in its child processes."""
     from mesh.base.own_mesh import VARIABLE
 
-    name = f"test-{secrets.token_hex(8)}"
+    name = f"test-{os.urandom(8).hex()}"
     monkeypatch.setenv(VARIABLE, name)
     monkeypatch.setenv("GOSSAMER_MESH", name)  # for commands
 
