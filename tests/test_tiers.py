@@ -61,3 +61,12 @@ def test_all_that_the_gate_installs_is_pinned_within_its_bounds():
         versions = [version for name, version in pins if name == canonicalize_name(wanted.name)]
         is_pinned = versions and all(version in wanted.specifier for version in versions)
         assert is_pinned or wanted.name == "gossamer", f"{wanted}: run `make constraints`"
+
+
+def test_a_core_test_has_its_first_case_in_the_fast_tier_and_the_others_in_a_stage():
+    core, other = "tests/mesh/state/test_a.py::test_b", "tests/sim/test_a.py::test_b"
+    durations = {f"{test}[{case}]": 0.16 for test in (core, other) for case in range(3)}
+    tier = Tier("fast")
+    tier.heavy = set(choose_heavy(durations, set()))
+    tiers = [tier.tier_of(case, is_first_case=case.endswith("[0]")) for case in durations]
+    assert tiers == ["fast", "cases", "cases", "rest", "cases", "cases"]

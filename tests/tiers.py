@@ -6,7 +6,8 @@
     integrations  the heavy tests of integrations, which are a stage of `.ci/full`
 
 ``heavy.txt`` lists the tests that are not fast, and `make durations` writes it from the times of one run. A test that
-it does not list is fast, so a stale list costs time, but loses no test.
+it does not list is fast, so a stale list costs time, but loses no test. A name that ends in "[...]" stands for the
+cases of a test after its first. So `make test` has one case of many tests, instead of many cases of a few.
 """
 
 from collections import defaultdict
@@ -19,7 +20,22 @@ from tests.budget import function_of
 TIERS = ("fast", "rest", "cases", "integrations")
 HEAVY = Path(__file__).with_name("heavy.txt")
 CASE_MAX_S = 0.1  # a test is fast if its cases take less on average,
-FILE_SHARE_S = 0.3  # and so are the cheapest tests of each file, up to this time
+FILE_SHARE_S = 0.3  # and so are the cheapest tests of each file, up to this time,
+CORE_CASE_MAX_S = 0.18  # and the first case of a test in ``CORE``, up to this time
+FURTHER_CASES = "[...]"
+
+# CRDT laws, replication and durability, membership, Raft, task journals, durable messages and rights.
+CORE = (
+    "tests/crdt/test_",
+    "tests/mesh/extensions/consensus/",
+    "tests/mesh/extensions/namespaces/",
+    "tests/mesh/extensions/records/",
+    "tests/mesh/extensions/tasks/",
+    "tests/mesh/messaging/",
+    "tests/mesh/protocol/",
+    "tests/mesh/state/",
+    "tests/mesh/trust/",
+)
 
 # The README and the main properties are in `make test` whatever they take.
 ESSENTIAL = (
@@ -27,9 +43,25 @@ ESSENTIAL = (
     "tests/crdt/test_every_type.py::test_every_type_obeys_the_laws",
     "tests/crdt/test_laws.py::",
     "tests/mesh/extensions/tasks/promises/test_laws.py::test_a_task_that_moves_breaks_no_law",
-    "tests/mesh/extensions/tasks/test_sagas.py::test_each_order_is_complete_or_fully_undone",
+    "tests/mesh/extensions/tasks/test_sagas.py::test_each_order_is_complete_or_fully_undone[0]",
     "tests/mesh/protocol/test_laws.py::",
     "tests/sim/test_scenarios.py::test_chaos_holds",
+    "tests/crdt/test_paging.py::test_a_paged_document_equals_one_in_memory_after_every_step[0]",
+    "tests/crdt/test_nested_transactions.py::test_a_failed_block_undoes_only_its_own_writes[seeds0]",
+    "tests/crdt/test_sequences.py::test_what_several_type_at_one_place_is_never_mixed",
+    "tests/mesh/extensions/consensus/test_task_leases.py::test_no_deposit_is_lost_or_doubled_and_no_task_fails_while_workers_stop_and_crash[21]",
+    "tests/mesh/extensions/records/test_stops_in_turn.py::test_no_order_of_stops_and_starts_loses_a_task_or_repeats_a_once[0]",
+    "tests/mesh/extensions/tasks/test_returning_keeper.py::test_a_returning_keeper_repeats_no_once[key-5]",
+    "tests/mesh/extensions/tasks/test_round_trips.py::test_submitters_that_race_for_a_key_get_one_task[0]",
+    "tests/mesh/messaging/test_durable_faults.py::test_whoever_falls_and_when_none_is_lost_none_counted_twice[0]",
+    "tests/mesh/protocol/test_repair.py::test_asks_for_exactly_what_it_lacks_and_tells_what_they_lack",
+    "tests/mesh/state/test_absent_members.py::test_both_sides_of_a_long_cut_compact_and_every_write_counts[0]",
+    "tests/mesh/state/test_combined_faults.py::test_what_was_acknowledged_is_never_lost",
+    "tests/mesh/state/test_compaction.py::test_compaction_never_changes_what_is_read",
+    "tests/mesh/state/test_rebuilding.py::test_all_agree_and_nothing_that_was_on_disk_is_lost",
+    "tests/mesh/state/test_spaces.py::test_loss_and_disorder_cost_nothing_but_time",
+    "tests/mesh/state/test_transactions.py::test_a_space_has_exactly_the_writes_that_succeeded",
+    "tests/mesh/trust/test_writes.py::test_what_was_built_on_undone_writes_is_the_same_in_every_order[seeds0]",
     # Each of these cases fails if the bug above it is planted.
     # A resumed mirror forgets the ids that were written.
     "tests/mesh/state/test_sql_properties.py::test_a_mirror_that_a_kill_has_left",
@@ -41,6 +73,12 @@ ESSENTIAL = (
     "tests/mesh/extensions/tasks/test_undo.py::test_an_undo_waits_for_a_thread_but_the_caller_does_not[2-cancel]",
     # A pull replaces a file without checking it again.
     "tests/mesh/extensions/folders/test_folders.py::test_a_file_that_is_edited_during_the_transfer_stays",
+    # A keeper that has missed a claim does not promise the ballot of the lines that it accepts.
+    "tests/mesh/extensions/records/test_log.py::test_committed_lines_stay",
+    # A durable message counts as handled although its commit has failed.
+    "tests/mesh/messaging/test_durable_faults.py::test_whatever_happens_while_a_handler_is_at_work_each_counts_once_and_in_order[0-False]",
+    # Anti-entropy serves own writes that are not on disk.
+    "tests/mesh/state/test_unsaved_writes.py::",
     # A server ignores the seed. The test is skipped where Redis is not installed.
     "tests/sim/servers/test_seeds.py::test_random_replies_of_redis_follow_the_seed",
 )
@@ -102,9 +140,11 @@ def choose_heavy(durations, skipped):
         for function, cases in sorted(functions.items(), key=lambda pair: sum(pair[1])):
             spent_s += sum(cases)
             is_cheap = sum(cases) / len(cases) < CASE_MAX_S or spent_s < FILE_SHARE_S
-            if function in skipped or not is_cheap:
+            if function in skipped or not (is_cheap or (function.startswith(CORE) and cases[0] < CORE_CASE_MAX_S)):
                 found.append(function)
-        heavy += [file] if len(found) == len(functions) else found
+            elif len(cases) > 1 and not is_cheap:
+                found.append(function + FURTHER_CASES)
+        heavy += [file] if functions.keys() == {*found} else found
     return sorted(heavy)
 
 
@@ -121,7 +161,8 @@ class Tier:
         )
 
     def tier_of(self, node_id, is_first_case):
-        if node_id.startswith(ESSENTIAL) or not self.is_heavy(node_id):
+        is_further_case = not is_first_case and function_of(node_id) + FURTHER_CASES in self.heavy
+        if node_id.startswith(ESSENTIAL) or not (is_further_case or self.is_heavy(node_id)):
             return "fast"
         if node_id.startswith(INTEGRATIONS):
             return "integrations"
