@@ -65,6 +65,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
             sys.meta_path.remove(finder)
 
     early_config.add_cleanup(remove_finder)
+    if "own_mesh" in early_config.getini("usefixtures"):  # a module may start a node when it is imported
+        early_config.add_cleanup(_choose_own_mesh().undo)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -106,8 +108,6 @@ def _selected_seeds(config: pytest.Config) -> range | None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    # The other fixtures may start nodes, so it comes first, wherever the test names it.
-    metafunc.fixturenames.sort(key=lambda name: name != "own_mesh")
     if SEED not in metafunc.fixturenames:
         return
     seeds = _selected_seeds(metafunc.config)
@@ -142,13 +142,25 @@ def world(request: pytest.FixtureRequest, gossamer_seed: int) -> Iterator[World[
 
 
 @pytest.fixture
-def own_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
+def own_mesh() -> Iterator[None]:
     """Give the test's new nodes and clients a random mesh name instead of "default", also in its child processes."""
-    from mesh.base.own_mesh import VARIABLE
+    patch = _choose_own_mesh()
+    yield
+    patch.undo()
 
-    name = f"test-{os.urandom(8).hex()}"
-    monkeypatch.setenv(VARIABLE, name)
-    monkeypatch.setenv("GOSSAMER_MESH", name)  # for commands
+
+def _choose_own_mesh() -> pytest.MonkeyPatch:
+    from mesh.base.own_mesh import PREFIX, VARIABLE
+
+    patch = pytest.MonkeyPatch()
+    patch.setenv(VARIABLE, PREFIX + os.urandom(8).hex())
+    patch.setenv("GOSSAMER_MESH", os.environ[VARIABLE])  # for commands
+    return patch
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Other fixtures and ``setUpClass`` may start nodes, so ``own_mesh`` comes first, wherever a test names it."""
+    getattr(item, "fixturenames", []).sort(key=lambda name: name != "own_mesh")
 
 
 def _replay(item: pytest.Item) -> str | None:

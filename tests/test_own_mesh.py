@@ -6,7 +6,8 @@ import uuid
 
 import pytest
 
-from gossamer import Node
+from gossamer import DataOfAnotherMesh, Node
+from mesh.base.own_mesh import VARIABLE
 from tests.test_docs import blocks, environment
 
 pytestmark = pytest.mark.posix
@@ -104,3 +105,47 @@ def test_without_it_the_summary_names_a_test_that_has_discovered_the_app(options
     met = [line for line in output.splitlines() if " has met " in line]
     assert met == ["test_theirs.py::test_with_discovery has met the-app"]
     assert "own_mesh" in output
+
+
+EARLY = """
+import unittest
+from contextlib import ExitStack
+import pytest
+from gossamer import Node
+
+def start(data):
+    node = ExitStack().enter_context(Node(data=data, secret=SECRET))
+    node.space().ready()
+    node.counter("n").increment(100)
+    return node
+
+@pytest.mark.usefixtures("own_mesh")
+class TestCase(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.node = start("of-the-class")
+
+    def test_it(self):
+        assert self.node.counter("n").value == 100
+"""
+
+
+@pytest.mark.parametrize(
+    ("more", "options"), [("", []), ("imported = start('of-the-module')", ["-o", "usefixtures=own_mesh"])]
+)
+def test_nodes_that_start_before_the_test_stay_apart_too(more, options, app, tmp_path):
+    node, constants = app
+    assert "has met" not in run_pytest(constants + EARLY + more, tmp_path, *options)
+    assert node.counter("n").value == 1
+
+
+def test_the_app_does_not_run_in_the_mesh_of_a_test_that_has_created_its_directory(request, tmp_path, monkeypatch):
+    request.getfixturevalue("own_mesh")
+    alone = {"data": tmp_path, "discovery": False, "listen": "127.0.0.1:0"}
+    with Node(**alone) as node:
+        name = node.mesh_name
+    with Node(**alone) as node:
+        assert node.mesh_name == name
+    monkeypatch.delenv(VARIABLE)
+    with pytest.raises(DataOfAnotherMesh, match="made-by-a-test"), Node(**alone):
+        pass

@@ -7,8 +7,15 @@ import os
 from mesh.base.simulated_process import SIMULATED
 
 VARIABLE = "_GOSSAMER_OWN_MESH"  # in the environment, so that the test's child processes inherit it
+PREFIX = "made-by-a-test-"
 
 
 def own_mesh(env: object = None) -> str | None:
     """Return that name for a node or client with this ``env=``. A simulated one has none, so its seed repeats."""
     return os.environ.get(VARIABLE) if env is None and SIMULATED.get() is None else None
+
+
+def default_name(stored: str | None, env: object) -> str | None:
+    """Return the mesh of a node that names none. Outside of tests it is never a test's, so its directory is refused."""
+    of_test = own_mesh(env)
+    return stored if stored and (of_test or not stored.startswith(PREFIX)) else of_test

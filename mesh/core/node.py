@@ -25,7 +25,7 @@ from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
 from mesh.base.machines import check_machine, machine_from
 from mesh.base.own_loop import check_home
-from mesh.base.own_mesh import own_mesh
+from mesh.base.own_mesh import default_name
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED, suite_of
 from mesh.base.waits import wait_for_event
@@ -285,7 +285,7 @@ class CoreNode(SharedState, Messenger, Membership):
         opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)
         storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)
         if self._mesh_name is DEFAULT_MESH:
-            self._mesh_name = name_of(storage) or own_mesh(self._given_env) or DEFAULT_MESH
+            self._mesh_name = default_name(name_of(storage), self._given_env) or DEFAULT_MESH
         mesh = await offloaded(env, partial(admission, self._mesh_name, secret=self._secret, open=self._secret is None))
         identity = Identity(env.load_seed(self._data), env.suite)
         self._id = identity.id
