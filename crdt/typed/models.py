@@ -14,7 +14,7 @@ import msgspec
 
 from crdt.typed.fields import alias_paths, cached, is_model, keys_of, model_fields, written_key
 from crdt.typed.forms import Form, forms_of
-from crdt.typed.plain import SCALARS
+from crdt.typed.plain import SCALARS, unchecked_plain
 
 Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
 
@@ -33,7 +33,12 @@ def build_custom(cls: Any, value: Any, build: Build) -> Any:
     if (dated := _form_with_date_union(cls)) is not None:
         # From text, pydantic would take a date for midnight, or midnight for a date.
         with suppress(ValueError, TypeError, AttributeError):  # a validator may expect the text
-            return cls.model_validate(_by_alias(dated, value, converts_dates=True), **options)
+            stored: set[str] = set()
+            kept: set[str] = set()
+            built = cls.model_validate(_by_alias(dated, value, stored), **options)
+            _by_alias(dated, unchecked_plain(built), kept)
+            if stored <= kept:  # or it may drop what is no text
+                return built
     if form is not None:
         value = _by_alias(form, value)
     try:
@@ -119,16 +124,17 @@ def _form_with_date_union(cls: Any) -> Form | None:
     return forms[0] if any(map(is_date_union, forms)) else None
 
 
-def _by_alias(form: Form, value: Any, converts_dates: bool = False) -> Any:
-    """``value`` with the keys that the models in it read. ``converts_dates``: and with objects in its date unions."""
-    if converts_dates and isinstance(value, str) and is_date_union(form):
+def _by_alias(form: Form, value: Any, dates: set[str] | None = None) -> Any:
+    """``value`` with the keys that its models read. ``dates`` gets the texts of date unions, which become objects."""
+    if dates is not None and isinstance(value, str) and is_date_union(form):
+        dates.add(value)
         with suppress(ValueError):
             return msgspec.convert(value, datetime if "T" in value else date)
     if getattr(form.cls, "__pydantic_root_model__", False):
-        return _by_alias(form.fields[0].form, value, converts_dates)
+        return _by_alias(form.fields[0].form, value, dates)
     if type(value) in SCALARS:
         return value
-    convert = partial(_by_alias, converts_dates=converts_dates)
+    convert = partial(_by_alias, dates=dates)
     if form.kind == "union":
         options = [option for option in form.parts if _may_hold(option, value)]
         return convert(options[0], value) if len(options) == 1 else value

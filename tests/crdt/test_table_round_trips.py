@@ -103,6 +103,15 @@ def test_other_texts_and_validators_beside_a_date_union_are_read_as_before():
         def parse(cls, text):
             return datetime.fromisoformat(text)
 
+    class Stripped(pydantic.BaseModel):
+        start: date | datetime | None
+
+        @pydantic.field_validator("start", mode="before")
+        @classmethod
+        def strip(cls, text):
+            return text.strip() or None if isinstance(text, str) else None
+
+    assert_comes_back(Stripped(start=" 2027-01-04 "))
     assert_comes_back(Event(start=date(2027, 1, 4), code="007"))
     assert_comes_back(Parsed(start="2027-01-04T09:00:00", code="007"))
 
