@@ -44,23 +44,23 @@ def _with_encoding(schema: dict[str, Any]) -> dict[str, Any]:
 
 def from_arguments(given: dict[str, Any], arguments: Schema, *, is_imported: bool = False) -> Any:
     """Convert the arguments of a tool to those of a function with this schema."""
-    options = options_of(arguments, arguments)
-    if _has_names(arguments):
-        value = {name: _from_text(given[name], field_options(options, name, arguments), arguments) for name in given}
-    else:
-        value = _from_text(given.get(ARGUMENT), options, arguments)
+    value = given if _has_names(arguments) else given.get(ARGUMENT)
     value = with_integers(value, arguments, has_base64=not is_imported)
-    return _with_files(value, options, arguments)
+    return _with_files(value, options_of(arguments, arguments), arguments)
 
 
-def _from_text(value: Any, options: list[Schema], root: Schema) -> Any:
-    """Read a list or an object that was sent as JSON text, as some clients do, unless the parameter takes text."""
-    if isinstance(value, str) and not any(takes(option, "string", root) for option in options):
-        with suppress(msgspec.DecodeError, UnicodeError, RecursionError):  # the function refuses such a text
-            parsed = msgspec.json.decode(value)
-            if isinstance(parsed, list | dict) and any(takes(option, kind_of(parsed), root) for option in options):
-                return parsed
-    return value
+def with_parsed_json(given: dict[str, Any], root: Schema) -> dict[str, Any]:
+    """Read each list or object that was sent as JSON text, as some clients do, unless its parameter takes text."""
+    whole = options_of(root, root)
+    parsed = dict(given)
+    for name, text in given.items():
+        options = field_options(whole, name, root) if _has_names(root) else whole
+        if isinstance(text, str) and not any(takes(option, "string", root) for option in options):
+            with suppress(msgspec.DecodeError, UnicodeError, RecursionError):  # the function refuses such a text
+                value = msgspec.json.decode(text)
+                if isinstance(value, list | dict) and any(takes(option, kind_of(value), root) for option in options):
+                    parsed[name] = value
+    return parsed
 
 
 def _with_files(value: Any, options: list[Schema], root: Schema) -> Any:

@@ -15,6 +15,7 @@ from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
 
+from mesh.base.errors import BodyInvalid
 from mesh.base.version import own_version
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.large_values import check_bytes, pack
@@ -34,6 +35,7 @@ from mesh.extensions.mcp.content import (
     output_schema,
     reason,
     to_result,
+    with_parsed_json,
 )
 from mesh.extensions.mcp.names import Target, ToolNames
 from mesh.extensions.mcp.progress import Progress
@@ -115,15 +117,22 @@ class ToolServer:
             if isinstance(access, NodeToolAccess):
                 access.require_member()
             raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r:.200} now; list the tools again")
-        arguments = from_arguments(given, offer.arguments, is_imported=offer.is_imported)
+        parsed = with_parsed_json(given, offer.arguments)
+        # A capability first gets the text, which its validator may read. A task would only fail later.
+        arguments = from_arguments(parsed if offer.is_task else given, offer.arguments, is_imported=offer.is_imported)
         check_size(arguments, "the arguments")
         if offer.is_task:
             return await TaskCall(ctx, access, self._stopping, progress, names.answer).run(offer, arguments)
-        async with self._stopping.limit():
-            if offer.streams:
-                value = await _collect(progress, access, offer, arguments)
-            else:
-                value = with_parts(*await access.call(offer, arguments), offer.result)
+        try:
+            async with self._stopping.limit():
+                if offer.streams:
+                    value = await _collect(progress, access, offer, arguments)
+                else:
+                    value = with_parts(*await access.call(offer, arguments), offer.result)
+        except BodyInvalid:
+            if parsed == given:
+                raise
+            return await self._run(ctx, params.model_copy(update={"arguments": parsed}), progress, notified)
         # Checking a large result against its schema takes seconds.
         return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 

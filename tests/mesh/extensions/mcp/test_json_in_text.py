@@ -7,14 +7,14 @@ import sys
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 
 pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
 from mcp import Client, StdioServerParameters
-from pydantic import BaseModel
+from pydantic import BaseModel, BeforeValidator
 
 from gossamer import Agent, ControlSocket, Node, TaskContext
 from gossamer.mcp import MCPGateway
@@ -29,6 +29,7 @@ class Size:
 class Person(BaseModel):
     name: str
     tags: list[str] = []
+    aliases: Annotated[list[str], BeforeValidator(lambda given: [given] if isinstance(given, str) else given)] = []
 
 
 STRUCTURES = {
@@ -89,7 +90,8 @@ async def test_json_text_is_read_only_where_no_text_is_allowed(tmp_path: Path, t
             expected = await answer("show", **{name: value})
             for text in (json.dumps(value), f" \r\n\t{json.dumps(value, indent=1)}\n"):
                 assert await answer("show", **{name: text}) == expected is not None, text
-        assert await answer("greet", name="[1]", tags='["a"]') == "Person(name='[1]', tags=['a'])"
+        assert await answer("greet", name="[1]", tags='["a"]') == "Person(name='[1]', tags=['a'], aliases=[])"
+        assert await answer("greet", name="", aliases="[]") == "Person(name='', tags=[], aliases=['[]'])"
         assert await answer("total", numbers="[1, 2.0]") == "3"
         for name in TEXTS:
             assert f"{name!r}: '[1]'" in await answer("show", **{name: "[1]"})
