@@ -329,6 +329,8 @@ class Handshake:
         self.claimed = NodeId(hello.key)
         if hello.versions == [CLIENT_VERSION]:
             self._versions = hello.versions
+            if self._mesh.proof_key == self._mesh.key_without_secret and not hello.has_secret:
+                self._mesh = replace(self._mesh, proof_key=None)  # a client has no data that could merge
         elif ON_DEMAND_VERSION in hello.versions:
             self._versions.append(ON_DEMAND_VERSION)
         common = set(hello.versions) & set(self._versions)

@@ -208,6 +208,11 @@ class Mesh:
     id: bytes  # 16 bytes that depend on the secret, and that the signatures of frames cover
     proof_key: bytes | None  # the key of the handshake's MAC; None in an open mesh
 
+    @property
+    def key_without_secret(self) -> bytes:
+        """The ``proof_key`` of the nodes that have dropped this mesh's secret. No secret leads to it."""
+        return self.id * 2
+
     def __repr__(self) -> str:  # the default would put the keys into logs
         return f"Mesh({self.name!r}, {'open' if self.proof_key is None else 'secret'})"
 

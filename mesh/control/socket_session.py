@@ -60,7 +60,7 @@ class SocketSession(Session):
             if data_directories.has_node_without_socket(self._data):
                 raise NoNode(f"a node uses {self._data}, but it has no control socket", _EMBEDDED) from None
             # A program's directory does not remember its secret, as one of `gossamer up` does.
-            command = f"gossamer up --data {shlex.quote(str(self._data))}"
+            command = f"gossamer up --data={shlex.quote(str(self._data))}"
             remedy = f"start one: {command}, with --secret-file FILE if its mesh has a secret"
             raise NoNode(f"no node runs with the data directory {self._data}", remedy) from None
 

@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,11 @@ from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
 WAYS: list[dict[str, Any]] = [{}, {"secret": "the first"}, {"open": True}, {"secret": "the second"}]
+
+
+@dataclass
+class Row:
+    number: int
 
 
 async def shows(node: Node, value: dict[str, Any]) -> None:
@@ -150,3 +156,13 @@ def test_directories_share_writes_only_with_those_of_the_same_secret(seed: int, 
     assert seen == {name: {other for other in meshes if meshes[other] == meshes[name]} for name in meshes}
     warned = {name for name in meshes if f"{name} was last used with a secret" in caplog.text}
     assert warned == {name for name in meshes if meshes[name].startswith("dropped")}
+
+
+async def test_a_client_without_a_secret_reads_a_directory_that_has_dropped_its_own(tmp_path: Path) -> None:
+    async with members(tmp_path, "ann", secret="the first") as (ann,):
+        ann.table("rows", Row).update({"1": Row(1)})
+        with pytest.raises(mesh.MeshUnreachable):
+            async with mesh.Client(ann.addresses, timeout=1):
+                pass
+    async with members(tmp_path, "ann") as (ann,), mesh.Client(ann.addresses, timeout=60) as client:
+        assert await client.table("rows", Row).get("1") == Row(1)

@@ -67,8 +67,8 @@ def without_secret(storage: Storage, open_mesh: Mesh) -> Mesh | None:
     mesh_id = NO_LONGER_KNOWN if kept is None else MeshRecord.unpack(kept).ids[-1]
     if mesh_id in (NO_LONGER_KNOWN, open_mesh.id):
         return None
-    # A handshake does not cover the id, so only a key keeps the others out. No secret leads to this one.
-    return replace(open_mesh, id=mesh_id, proof_key=mesh_id * 2)
+    mesh = replace(open_mesh, id=mesh_id)
+    return replace(mesh, proof_key=mesh.key_without_secret)  # a handshake does not cover the id
 
 
 def belong(storage: Storage, identity: Identity, mesh: Mesh, data: str, entropy: Callable[[int], bytes]) -> None:
