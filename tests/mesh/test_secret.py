@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import mesh
+from gossamer import Client, MeshUnreachable
 from mesh import MeshError, Node, PeerMisbehaved
 from sim.convergence import converged
 from sim.scenarios.split import everybody_sees_everybody
@@ -161,8 +162,8 @@ def test_directories_share_writes_only_with_those_of_the_same_secret(seed: int, 
 async def test_a_client_without_a_secret_reads_a_directory_that_has_dropped_its_own(tmp_path: Path) -> None:
     async with members(tmp_path, "ann", secret="the first") as (ann,):
         ann.table("rows", Row).update({"1": Row(1)})
-        with pytest.raises(mesh.MeshUnreachable):
-            async with mesh.Client(ann.addresses, timeout=1):
+        with pytest.raises(MeshUnreachable):
+            async with Client(ann.addresses, timeout=1):
                 pass
-    async with members(tmp_path, "ann") as (ann,), mesh.Client(ann.addresses, timeout=60) as client:
+    async with members(tmp_path, "ann") as (ann,), Client(ann.addresses, timeout=60) as client:
         assert await client.table("rows", Row).get("1") == Row(1)

@@ -17,6 +17,7 @@ from mcp.server.transport_security import TransportSecuritySettings
 
 from mesh.base.errors import BodyInvalid
 from mesh.base.version import own_version
+from mesh.control.errors import Refused
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.large_values import check_bytes, pack
 from mesh.extensions.gateway.base.mesh_access import Offer
@@ -129,8 +130,8 @@ class ToolServer:
                     value = await _collect(progress, access, offer, arguments)
                 else:
                     value = with_parts(*await access.call(offer, arguments), offer.result)
-        except BodyInvalid:
-            if parsed == given:
+        except (BodyInvalid, Refused) as refused:
+            if parsed == given or (isinstance(refused, Refused) and refused.kind != "BodyInvalid"):
                 raise
             return await self._run(ctx, params.model_copy(update={"arguments": parsed}), progress, notified)
         # Checking a large result against its schema takes seconds.
