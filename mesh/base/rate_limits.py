@@ -10,7 +10,6 @@ from typing import NamedTuple
 class _Pause(NamedTuple):
     until: float  # in the event loop's time
     timer: asyncio.TimerHandle
-    loop: asyncio.AbstractEventLoop  # the reason of a task may be read outside of it
 
 
 class RateLimits:
@@ -27,14 +26,14 @@ class RateLimits:
         if function in self._pauses:
             self._pauses[function].timer.cancel()
         loop = asyncio.get_running_loop()
-        self._pauses[function] = _Pause(loop.time() + seconds, loop.call_later(seconds, self._end, function), loop)
+        self._pauses[function] = _Pause(loop.time() + seconds, loop.call_later(seconds, self._end, function))
 
     def left_s(self, function: Hashable) -> float:
         """Return the rest of the pause, or 0 if ``function`` is not paused."""
         pause = self._pauses.get(function)
         if pause is None:
             return 0.0
-        return max(0.0, pause.until - pause.loop.time())
+        return max(0.0, pause.until - asyncio.get_running_loop().time())
 
     def close(self) -> None:
         for pause in self._pauses.values():

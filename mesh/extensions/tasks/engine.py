@@ -72,6 +72,7 @@ class Engine(Reasons):
         metrics: TaskMetrics,
         engine_of: Callable[[Context], Engine],
     ) -> None:
+        super().__init__(self._state_of_member, directory.records, context.now_ms)
         self._node = node
         self._context = context
         self.metrics = metrics
@@ -84,7 +85,6 @@ class Engine(Reasons):
         self.store = TaskStore(node, context, records, lambda private: engine_of(private).store, self._new_importer)
         self._engine_of = engine_of
         self.worker = Worker(node, context, self)
-        super().__init__(self._state_of_member, directory.records, context.now_ms, self.worker.are_rate_limited)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, self._compensate, metrics)
         self.pending = PendingCount(context, records.members, self.assigner.queue.by_namespace.__getitem__)
         self.delayed = PendingCount(

@@ -27,6 +27,6 @@ with World(seed=1) as world:
     task = world.run(machine.node.submit("work"))
     world.run_for(5)
     world.run(task.refresh())
-    assert "rate limit" in task.reason and "full" not in task.reason, task.reason
+    assert "rate limit" in task.reason, task.reason
     world.run_for(120)
     assert world.run(task.refresh()).state == "completed"

@@ -1,4 +1,4 @@
-"""A task waits for the only slot of its agent. Its reason names no rate limit."""
+"""A task waits for the only slot of its agent. Its reason still says so."""
 
 import asyncio
 
@@ -25,6 +25,6 @@ with World(seed=1) as world:
     task = world.run(machine.node.submit("work"))
     world.run_for(5)
     world.run(task.refresh())
-    assert task.reason == "the agents that offer it are full, or about to begin it", task.reason
+    assert task.reason.startswith("the agents that offer it are full, or about to begin it"), task.reason
     world.run_for(120)
     assert world.run(task.refresh()).state == "completed"

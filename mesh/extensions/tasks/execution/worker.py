@@ -16,7 +16,6 @@ from mesh.base.waits import wait_for_event
 from mesh.core.extension import Context
 from mesh.core.metrics import EMPTY, Fill
 from mesh.core.node import CoreNode
-from mesh.extensions.agents.records import AgentRecord
 from mesh.extensions.agents.runner import Runner
 from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.records.wire import Header, decode_row
@@ -226,12 +225,6 @@ class Worker:
     def waiting_for_slots(self) -> int:
         """Return how many tasks of this node could continue, and wait for a slot."""
         return sum(version.slots.waiting for versions in self._functions.values() for version in versions.values())
-
-    def are_rate_limited(self, agents: list[AgentRecord], task: str) -> bool | None:
-        """Return whether a rate limit pauses ``task`` on all or none of the agents, or None if that is unknown."""
-        functions = (self._functions.get(_TaskName(agent.namespace, agent.name, task), {}) for agent in agents)
-        paused = {version.slots.pause_left_s > 0 for versions in functions for version in versions.values()}
-        return paused.pop() if len(paused) == 1 and all(agent.node.id == self._node.id for agent in agents) else None
 
     def _free_slots(self) -> list[Free]:
         """Return for each function how many tasks it can accept, as ``Free`` describes."""

@@ -23,7 +23,6 @@ class Offering(NamedTuple):
 
     agents: list[AgentRecord]
     lack: str = ""
-    is_limited: bool | None = False  # see ``Worker.are_rate_limited``
 
 
 class Reasons:
@@ -37,12 +36,10 @@ class Reasons:
         member_state: Callable[[NodeId], str | None],
         agents: Callable[[], Iterable[AgentRecord]],
         wall_ms: Callable[[], int],
-        are_rate_limited: Callable[[list[AgentRecord], str], bool | None] = lambda agents, task: None,
     ) -> None:
         self._member_state = member_state
         self._agents = agents
         self._wall_ms = wall_ms
-        self._are_rate_limited = are_rate_limited
 
     def state_of(self, status: Status) -> State:
         """Return the state of a task, corrected by what this node knows of its owner."""
@@ -87,11 +84,7 @@ class Reasons:
             case "pending" if status.call_records.hold:
                 return status.call_records.hold
             case "processing" | "scheduled" if status.owner.is_queued:
-                _, owner = status.epoch
-                agents = self._offering(Kind(status.task.namespace, status.task.name, None, status.task.agent)).agents
-                owners = [agent for agent in agents if agent.node.id == node_id(owner)]
-                ready = "it is ready to continue, and waits for a free slot of its agent on its node"
-                return _or_rate_limit(ready, self._are_rate_limited(owners, status.task.name))
+                return "it is ready to continue, and waits for a free slot of its agent on its node, or a rate limit"
             case "processing" | "scheduled" if status.submission.key_obstacle:
                 return f"a `once` or a child waits until its key is settled: {status.submission.key_obstacle}"
             case "processing" | "scheduled" if status.undos.obstacle and status.owner.is_backing_off:
@@ -204,8 +197,7 @@ class Reasons:
             return Offering([], f"{subject} offers the task {kind.name!r} in the namespace {kind.namespace!r}")
         agents = [agent for agent, offer in offers if kind.version in (None, offer.version)]
         if agents:
-            takers = [agent for agent in agents if agent.is_callable and not agent.stale]
-            return Offering(agents, is_limited=self._are_rate_limited(takers, kind.name))
+            return Offering(agents)
         if kind.version:
             return Offering([], f"no agent offers version {kind.version} of the task {kind.name!r}")
         return Offering([], f"no agent offers the task {kind.name!r} without a version")
@@ -218,7 +210,7 @@ def _held_child(id: str) -> str:
 def _why_pending(task: Head, offering: Callable[[Kind], Offering]) -> str:
     began_without_version = task.version is None and task.starts > 0
     version = "" if began_without_version else task.version
-    agents, lack, is_limited = offering(Kind(task.namespace, task.name, version, task.agent))
+    agents, lack = offering(Kind(task.namespace, task.name, version, task.agent))
     if lack:
         any_version = Kind(task.namespace, task.name, None, task.agent)
         if began_without_version and offering(any_version).agents:
@@ -229,10 +221,4 @@ def _why_pending(task: Head, offering: Callable[[Kind], Offering]) -> str:
         return f"no agent that offers it takes tasks now: {states}"
     if task.request == "cancel" and task.starts:
         return "it was canceled, and waits for a free slot of an agent for its clean-up"
-    return _or_rate_limit("the agents that offer it are full, or about to begin it", is_limited)
-
-
-def _or_rate_limit(reason: str, is_limited: bool | None) -> str:
-    if is_limited is None:
-        return f"{reason}, or it waits for the end of a rate limit"
-    return "it waits for the end of a rate limit" if is_limited else reason
+    return "the agents that offer it are full, or about to begin it, or it waits for the end of a rate limit"

@@ -1,4 +1,4 @@
-"""The reason of a waiting task names a rate limit if that is the cause, or if the node cannot rule it out."""
+"""The reason of a waiting task names a rate limit as well as full agents."""
 
 import asyncio
 
@@ -6,8 +6,6 @@ import pytest
 
 from gossamer import Agent, Fatal, RetryAfter, TaskContext
 from gossamer.sim import World
-
-LIMITED = "it waits for the end of a rate limit"
 
 
 @pytest.mark.parametrize("is_limited", [False, True])
@@ -38,10 +36,9 @@ def test_reasons_of_a_pending_and_a_queued_task(is_limited: bool) -> None:
         world.run_for(1)
         pending = world.run(desk.node.submit("work", "sleeps"))
         world.run_for(20)
-        for reason, usual in zip(reasons_on(worker), ("free slot", "are full"), strict=True):
-            assert reason == LIMITED if is_limited else usual in reason and "rate limit" not in reason
-        for reason, usual in zip(reasons_on(desk), ("free slot", "are full"), strict=True):
-            assert usual in reason and reason.endswith(f", or {LIMITED}")
+        for machine in (worker, desk):
+            for reason, usual in zip(reasons_on(machine), ("free slot", "are full"), strict=True):
+                assert usual in reason and "rate limit" in reason
         world.run_for(300)
         assert reasons_on(worker) == ["", ""]
 
