@@ -57,14 +57,8 @@ class _LibraryFinder:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    finder = _LibraryFinder()
-    sys.meta_path.insert(0, finder)
-
-    def remove_finder() -> None:
-        if finder in sys.meta_path:
-            sys.meta_path.remove(finder)
-
-    early_config.add_cleanup(remove_finder)
+    others = [finder for finder in sys.meta_path if not isinstance(finder, _LibraryFinder)]  # pytest may run twice
+    sys.meta_path[:] = [_LibraryFinder(), *others]
     if "own_mesh" in early_config.getini("usefixtures"):  # a module may start a node when it is imported
         early_config.add_cleanup(_choose_own_mesh().undo)
 

@@ -68,11 +68,7 @@ _ACTIVE: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
 def locate_by_address(
-    given: tuple[str | Source, ...],
-    mesh: str | None,
-    secret: str | bytes | None,
-    invite: Invite | None = None,
-    env: Env | None = None,
+    given: tuple[str | Source, ...], mesh: str | None, secret: str | bytes | None, invite: Invite | None, env: object
 ) -> Locate:
     """Return a locator for the given addresses. Raises ``ValueError`` or ``TypeError`` for an invalid argument."""
     if not given:
