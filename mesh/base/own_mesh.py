@@ -1,7 +1,5 @@
 """The name of the mesh that the pytest fixture ``own_mesh`` gives to the new nodes and clients of a test."""
 
-from __future__ import annotations
-
 import os
 
 from mesh.base.simulated_process import SIMULATED

@@ -1,7 +1,5 @@
 """Keeps a relative path leading to the same file, although the program changes its working directory."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from os import PathLike
 from pathlib import Path

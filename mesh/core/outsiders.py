@@ -1,7 +1,5 @@
 """Notices when a test's node has discovered a node of another process, such as the developer's running app."""
 
-from __future__ import annotations
-
 import sys
 
 from mesh.base.own_mesh import own_mesh

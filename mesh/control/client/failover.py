@@ -68,8 +68,9 @@ _ACTIVE: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
 def locate_by_address(
-    given: tuple[str | Source, ...], mesh: str | None, secret: str | bytes | None, invite: Invite | None, env: object
-) -> Locate:
+    given: tuple[str | Source, ...], mesh: str | None, secret: str | bytes | None, invite: Invite | None = None,
+    env: Env | None = None,
+) -> Locate:  # fmt: skip
     """Return a locator for the given addresses. Raises ``ValueError`` or ``TypeError`` for an invalid argument."""
     if not given:
         raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')

@@ -5,8 +5,6 @@ out of date, and so lose commits. It must not close the inherited connections ei
 gives each database a new inode.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path
