@@ -69,6 +69,8 @@ ESSENTIAL = (
     "tests/crdt/test_rows.py::test_rows_equal_single_writes[0]",
     # Compaction needs any log to be stable, instead of all.
     "tests/mesh/state/test_large_tables.py::test_tables_hold_under_chaos[1]",
+    # A pattern for spaces reaches into a private namespace.
+    "tests/mesh/extensions/namespaces/test_private.py::test_a_pattern_for_spaces_or_tasks_does_not_reach_inside",
     # Undos do not wait for grandchildren.
     "tests/mesh/extensions/tasks/test_undo.py::test_an_undo_waits_for_a_thread_but_the_caller_does_not[2-cancel]",
     # A pull replaces a file without checking it again.
