@@ -128,7 +128,7 @@ def mesh_after(starts: list[str]) -> str:
     return chosen[-1] if starts[-1] != "none" or chosen[-1] == "open" else f"dropped {chosen[-1]}"
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))])
 def test_directories_share_writes_only_with_those_of_the_same_secret(seed: int, caplog: Any) -> None:
     """Each directory has had any secrets before. Then all run on one machine, and are given each other's addresses."""
     rng = random.Random(seed)

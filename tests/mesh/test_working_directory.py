@@ -59,7 +59,7 @@ def folders(tmp_path, monkeypatch):
     return Folders(tmp_path, monkeypatch)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))])
 def test_a_node_stays_in_its_data_directory(seed, folders):
     rng = random.Random(seed)
     expected = {}
