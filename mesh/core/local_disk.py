@@ -48,6 +48,10 @@ class LocalDisk:
         """Whether the program has a record in a ``node.store``. Raises ``StorageFault``."""
         return not all(map(is_own_space, records.streams(self._storage, (records.STORE,))))
 
+    def directory(self) -> Path | None:
+        """Return where the data directory is now, if it is on a real disk."""
+        return directory_of(self._storage)
+
     def remove_stale_copies(self) -> None:
         """Remove the temporary copies that killed backups have left in the data directory."""
         if (directory := directory_of(self._storage)) is not None:

@@ -6,13 +6,13 @@ import asyncio
 import shutil
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from mesh.base.errors import BackupError, StorageFault
 from mesh.base.loggers import escaping_logger
-from mesh.base.pinned_path import PinnedPath
 from mesh.core.extension import Context, Extension
 from mesh.core.scrub import ScrubExtension
 from mesh.extensions.audit.extension import AuditExtension
@@ -58,13 +58,13 @@ class BackupExtension(Extension):
         super().open(context)
         self._lock = asyncio.Lock()  # one copy at a time bounds the use of the disk
         data = context.node._data
-        self._directory = None if data is None or context.is_simulated else PinnedPath(data)
+        self._directory = None if data is None or context.is_simulated else Path(data).absolute()
         self._departures: Departures | None = None
         self._key_copies: KeyCopies | None = None
         self._damaged_records = 0
         self._has_handed_over = False
         if self._directory is not None:
-            shutil.rmtree(self._directory() / FORMER_SCRATCH, ignore_errors=True)  # left by a crash
+            shutil.rmtree(self._directory / FORMER_SCRATCH, ignore_errors=True)  # left by a crash
             context.disk.remove_stale_copies()
             self._departures = Departures(context)
             self._key_copies = KeyCopies(context)
@@ -131,7 +131,7 @@ class BackupExtension(Extension):
             ScrubExtension.of(self.context.node).lost()  # brings the stored list up to date
             with suppress(StorageFault):  # a full disk must not prevent a backup of what it has
                 await self.context.disk.flush()
-            items = read_directory(self._directory(), self._on_checked)
+            items = read_directory(self.context.disk.directory() or self._directory, self._on_checked)
             async with aclosing(items):
                 async for item in items:
                     yield item
