@@ -30,7 +30,7 @@ REPLAY = "replay"  # the title of a section
 FAULTS = "faults that took effect"  # a section with a line for each isolated world
 REMARKS = "simulator warnings and logged errors"  # the title of a section
 OUTSIDERS = "tests that have joined a running mesh"  # the title of a section
-OUTSIDERS_ADVICE = "Their writes and deletes reach its data. Use the fixture own_mesh, or discovery=False"
+OUTSIDERS_ADVICE = "Their writes reach its data. Set `usefixtures = own_mesh`, or pass discovery=False"
 REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 REMARKS_PER_TEST = 5
 SEED_MAX = (1 << 64) - 1
@@ -148,7 +148,8 @@ def _choose_own_mesh() -> pytest.MonkeyPatch:
 
     patch = pytest.MonkeyPatch()
     patch.setenv(VARIABLE, PREFIX + os.urandom(8).hex())
-    patch.setenv("GOSSAMER_MESH", os.environ[VARIABLE])  # for commands
+    patch.setenv("GOSSAMER_MESH", os.environ[VARIABLE])  # for commands, which must not use the app's node
+    patch.delenv("GOSSAMER_DATA", raising=False)
     return patch
 
 

@@ -149,3 +149,26 @@ def test_the_app_does_not_run_in_the_mesh_of_a_test_that_has_created_its_directo
     monkeypatch.delenv(VARIABLE)
     with pytest.raises(DataOfAnotherMesh, match="made-by-a-test"), Node(**alone):
         pass
+
+
+COPIES = """
+from gossamer import Node
+
+def test_copies(own_mesh):
+    with Node(data="one", secret=SECRET) as one, Node(data="two", secret=SECRET) as two:
+        one.counter("n").increment(100)
+        one.wait_for_members(2, timeout=60)
+        while two.counter("n").value < 100:
+            two.space().ready()
+        assert "the-app" not in [member.name for member in one.members() if member.state == "alive"]
+"""
+
+
+def test_existing_directories_meet_each_other_and_not_the_app(app, tmp_path):
+    node, constants = app
+    secret = constants.split("'")[1]
+    for name in ("one", "two"):
+        with Node(name, data=tmp_path / name, secret=secret, bootstrap=node.addresses) as former:
+            former.space().ready()
+    assert "has met" not in run_pytest(constants + COPIES, tmp_path)
+    assert node.counter("n").value == 1

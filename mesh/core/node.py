@@ -25,7 +25,7 @@ from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
 from mesh.base.machines import check_machine, machine_from
 from mesh.base.own_loop import check_home
-from mesh.base.own_mesh import default_name
+from mesh.base.own_mesh import default_name, kept_apart
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED, suite_of
 from mesh.base.waits import wait_for_event
@@ -171,6 +171,7 @@ class CoreNode(SharedState, Messenger, Membership):
             raise ValueError("data is empty: give the path of a directory, or omit data=… to keep everything in memory")
         self._given_name = name
         self._mesh_name = mesh
+        self._is_mesh_given = mesh is not DEFAULT_MESH
         self._secret = secret
         self._open = open
         self._listen_at = listen
@@ -301,6 +302,8 @@ class CoreNode(SharedState, Messenger, Membership):
         elif self._secret is None and not self._open and (apart := without_secret(storage, mesh)) is not None:
             mesh = apart
             log.warning(DROPPED_SECRET, self._data)
+        if trust is None and not self._is_mesh_given:
+            mesh = kept_apart(mesh, self._given_env)
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
 
         # Members ignore a record that is not newer than theirs, so each run stores a higher number before it sends.

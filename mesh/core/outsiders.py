@@ -2,7 +2,7 @@
 
 import sys
 
-from mesh.base.own_mesh import own_mesh
+from mesh.base.own_mesh import PREFIX
 from mesh.core.runtime import Runtime
 from mesh.transport.bounded_dict import BoundedDict
 from mesh.transport.identity import NodeId
@@ -18,7 +18,7 @@ def watch_under_pytest(runtime: Runtime, *, has_seeds: bool) -> None:
     if "gossamer.pytest_plugin" not in sys.modules:
         return
     _STARTED[runtime.identity.id] = None
-    if has_seeds or runtime.mesh.name == own_mesh():
+    if has_seeds or runtime.mesh.name.startswith(PREFIX):
         return
 
     def look() -> None:
