@@ -29,16 +29,27 @@ def build_custom(cls: Any, value: Any, build: Build) -> Any:
     """Build a type that msgspec does not know: a pydantic model, or a type that is stored as text."""
     if not is_model(cls):
         return cls(msgspec.convert(value, str))
-    form, options = _reading(cls)
+    built = _validated(cls, value, build)
     if (dated := _form_with_date_union(cls)) is not None:
-        # From text, pydantic would take a date for midnight, or midnight for a date.
-        with suppress(ValueError, TypeError, AttributeError):  # a validator may expect the text
+        # From text, pydantic may take a date for midnight, or the reverse. Only then do its validators get objects.
+        with suppress(ValueError, TypeError, AttributeError):
             stored: set[str] = set()
-            kept: set[str] = set()
-            built = cls.model_validate(_by_alias(dated, value, stored), **options)
-            _by_alias(dated, unchecked_plain(built), kept)
-            if stored <= kept:  # or it may drop what is no text
-                return built
+            with_objects = _by_alias(dated, value, stored)
+            if not stored <= _dates_in(dated, built):
+                _, options = _reading(cls)
+                again = cls.model_validate(with_objects, **options)
+                return again if stored <= _dates_in(dated, again) else built
+    return built
+
+
+def _dates_in(form: Form, model: Any) -> set[str]:
+    dates: set[str] = set()
+    _by_alias(form, unchecked_plain(model), dates)
+    return dates
+
+
+def _validated(cls: Any, value: Any, build: Build) -> Any:
+    form, options = _reading(cls)
     if form is not None:
         value = _by_alias(form, value)
     try:

@@ -111,6 +111,16 @@ def test_other_texts_and_validators_beside_a_date_union_are_read_as_before():
         def strip(cls, text):
             return text.strip() or None if isinstance(text, str) else None
 
+    class Flagged(pydantic.BaseModel):
+        start: date | datetime
+        is_all_day: bool = False
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def flag(cls, fields):
+            return fields | {"is_all_day": isinstance(fields["start"], str) and "T" not in fields["start"]}
+
+    assert_comes_back(Flagged(start="2027-01-04"))
     assert_comes_back(Stripped(start=" 2027-01-04 "))
     assert_comes_back(Event(start=date(2027, 1, 4), code="007"))
     assert_comes_back(Parsed(start="2027-01-04T09:00:00", code="007"))
