@@ -22,7 +22,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 
 from mesh.base.sizes import show_size
-from mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, DiskSpace, Reserve, VolumeFull
+from mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, RESERVE, DiskSpace, Reserve, VolumeFull
 from mesh.state.disk.write_limits import COMMIT_BYTES, SMALL_BYTES, growth_max
 
 UNMEASURED_BYTES = 8 << 20  # written between two measurements, while the volume is far from full
@@ -41,7 +41,7 @@ class SpaceBudget:
 
     def __init__(self, path: Callable[[], Path]) -> None:
         self._path = path
-        self._reserve = Reserve(lambda: path().parent)
+        self._reserve = Reserve(lambda: path().with_name(RESERVE))
         self._unmeasured = 0  # bytes that may still be written without a measurement
         self._start_commits = 0
         self._erases: bool | None = None  # whether this build of SQLite overwrites what is deleted

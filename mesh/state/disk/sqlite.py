@@ -152,7 +152,7 @@ class SqliteStorage:
             renew_if_inherited(self._path, draft=self.directory / COMPACTED)
             self._open_writer(is_thorough)
             self._opened.callback(self._writer.close)
-            self._suspect.unlink(missing_ok=True)
+            (self.directory / SUSPECT).unlink(missing_ok=True)
             self._shrink()
             connection = self._opened.enter_context(contextlib.closing(self._connect()))
             self.tables.update(tables_in(connection))
@@ -181,10 +181,6 @@ class SqliteStorage:
     def _path(self) -> Path:
         return self.directory / FILE
 
-    @property
-    def _suspect(self) -> Path:
-        return self.directory / SUSPECT
-
     def _open_writer(self, is_thorough: bool) -> None:
         """Open the file, and salvage it first if it is broken."""
         finish_salvage(self._path)
@@ -192,7 +188,7 @@ class SqliteStorage:
         # SQLite takes an empty file for a new database, but the format is stored only with a commit.
         is_emptied = size == 0 and self._format is not None
         # A check of all pages reads the whole file, so a large one is trusted until it fails.
-        checks_all = is_thorough or (size or 0) <= CHECKED_BYTES_MAX or self._suspect.exists()
+        checks_all = is_thorough or (size or 0) <= CHECKED_BYTES_MAX or self.is_suspect
         with self._budget.opening():
             writer = None if is_emptied else self._connect_if_whole(checks_all)
         if writer is None:
@@ -322,11 +318,11 @@ class SqliteStorage:
     @property
     def is_suspect(self) -> bool:
         """Whether the structure of the file was found broken. The next start salvages it."""
-        return self._suspect.exists()
+        return (self.directory / SUSPECT).exists()
 
     def mark_suspect(self) -> None:
         with contextlib.suppress(OSError):
-            self._suspect.touch()
+            (self.directory / SUSPECT).touch()
 
     def fault(self, act: str, error: Exception) -> StorageFault:
         """Translate an error of SQLite into one that names the file and a remedy."""

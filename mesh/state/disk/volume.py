@@ -78,20 +78,16 @@ def disk_space(storage: object) -> DiskSpace | None:
 class Reserve:
     """A file that occupies disk space, so that the node can still start and delete when the volume is full."""
 
-    def __init__(self, directory: Callable[[], Path]) -> None:
-        self._directory = directory
+    def __init__(self, path: Callable[[], Path]) -> None:
+        self._path = path
         self._released = 0  # its largest size before a release
-
-    @property
-    def _path(self) -> Path:
-        return self._directory() / RESERVE
 
     def grow_to(self, size: int) -> None:
         with suppress(OSError):
             blocks = size // BLOCK_BYTES - self.size() // BLOCK_BYTES
             if blocks > 0:
-                self._path.touch(0o600)
-                with self._path.open("ab", buffering=0) as file:
+                self._path().touch(0o600)
+                with self._path().open("ab", buffering=0) as file:
                     for _ in range(blocks):
                         file.write(_block())
 
@@ -100,7 +96,7 @@ class Reserve:
         """Empty the file during the ``with`` block, and refill it afterwards, before another program uses the space."""
         self._released = max(self._released, self.size())
         with suppress(OSError):
-            os.truncate(self._path, 0)
+            os.truncate(self._path(), 0)
         try:
             yield
         finally:
@@ -112,7 +108,7 @@ class Reserve:
 
     def size(self) -> int:
         try:
-            return self._path.stat().st_size
+            return self._path().stat().st_size
         except OSError:
             return 0
 
