@@ -9,15 +9,22 @@ import asyncio
 import os
 import subprocess
 from collections.abc import Callable
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVarTuple
 
 from sim.base.errors import NotSimulated
 
 _INSTEAD = "replace the code that needs it in the test"
+Ts = TypeVarTuple("Ts")
 
 
 class IsolatedLoop(asyncio.BaseEventLoop):
     """An event loop that refuses all real I/O. A subclass supplies the code that runs callbacks."""
+
+    def call_soon(self: Any, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None) -> asyncio.Handle:
+        self._check_closed()
+        handle = asyncio.Handle(callback, args, self, context)
+        self._enqueue(handle)
+        return handle
 
 
 _LEAVES_THE_WORLD = {

@@ -176,14 +176,6 @@ class SimLoop(IsolatedLoop):
 
     # -- handles ---------------------------------------------------------------------------------------------------
 
-    def call_soon(
-        self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
-    ) -> asyncio.Handle:
-        self._check_closed()
-        handle = asyncio.Handle(callback, args, self, context)
-        self._enqueue(handle)
-        return handle
-
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.Handle:

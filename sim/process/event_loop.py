@@ -129,14 +129,6 @@ class ProcessLoop(SocketLoop, IsolatedLoop):
         if not self.is_closed():
             self._enqueue(asyncio.Handle(_happen, (occurrence,), self, self.owner.context))
 
-    def call_soon(
-        self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
-    ) -> asyncio.Handle:
-        self._check_closed()
-        handle = asyncio.Handle(callback, args, self, context)
-        self._enqueue(handle)
-        return handle
-
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.Handle:
