@@ -136,11 +136,9 @@ def world(request: pytest.FixtureRequest, gossamer_seed: int) -> Iterator[World[
 
 
 @pytest.fixture
-def own_mesh() -> Iterator[None]:
+def own_mesh(request: pytest.FixtureRequest) -> None:
     """Give the test's new nodes and clients a random mesh name instead of "default", also in its child processes."""
-    patch = _choose_own_mesh()
-    yield
-    patch.undo()
+    request.addfinalizer(_choose_own_mesh().undo)
 
 
 def _choose_own_mesh() -> pytest.MonkeyPatch:
@@ -185,8 +183,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         report.sections.append((FAULTS, "\n".join(" ".join(kinds) for kinds in remarks.RECENT_FAULTS)))
         remarks.RECENT_FAULTS.clear()
     outsiders = sys.modules.get("mesh.core.outsiders")
-    if outsiders is not None and (found := outsiders.take_found()):
-        report.sections.append((OUTSIDERS, "\n".join(found)))
+    if outsiders is not None and (found := [*outsiders.FOUND]):  # nodes on other threads may add more
+        report.sections.append((OUTSIDERS, "\n".join(map(outsiders.FOUND.pop, found))))
     line = _replay(item) if report.failed else None
     if line is not None:
         report.sections.append((REPLAY, line))

@@ -10,7 +10,7 @@ from mesh.transport.identity import NodeId
 NODES_MAX = 65_536  # the oldest are forgotten
 
 _STARTED: BoundedDict[NodeId, None] = BoundedDict(NODES_MAX)  # the real nodes of this process
-_FOUND: BoundedDict[NodeId, str] = BoundedDict(NODES_MAX)  # with their names
+FOUND: BoundedDict[NodeId, str] = BoundedDict(NODES_MAX)  # with their names; the pytest plugin takes them out
 
 
 def watch_under_pytest(runtime: Runtime, *, has_seeds: bool) -> None:
@@ -25,11 +25,6 @@ def watch_under_pytest(runtime: Runtime, *, has_seeds: bool) -> None:
         for member in runtime.stack.swim.table:
             record = member.record
             if member.state.is_present and record.durable and record.node not in _STARTED:
-                _FOUND[record.node] = record.name
+                FOUND[record.node] = record.name
 
     runtime.on_members.add(look)
-
-
-def take_found() -> list[str]:
-    """Return the names of the members that were recorded since the last call. Nodes may run on other threads."""
-    return [_FOUND.pop(node) for node in [*_FOUND]]

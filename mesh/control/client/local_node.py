@@ -17,7 +17,7 @@ ANSWER_S = 2.0
 
 
 class LocalNode:
-    """Locates the node with the directory or name ``data``, or else any node of ``mesh`` on this machine."""
+    """The ``Locate`` for the node with the directory or name ``data``, or else for any local node of ``mesh``."""
 
     def __init__(self, data: Path | None, mesh: str | None) -> None:
         self._data = data
@@ -25,7 +25,6 @@ class LocalNode:
         self._directory: PinnedPath | None = None  # once a node was found there, so that it is found after os.chdir
 
     def __call__(self) -> tuple[Mesh, tuple[str, ...]]:
-        """Return the node's mesh keys and addresses. This blocks. Raises ``MeshUnreachable``."""
         node = self._data if self._directory is None else self._directory()
         mesh = self._mesh or (own_mesh() if node is None else None)
         try:
