@@ -27,7 +27,7 @@ from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Sui
 PURPOSE = b"member"  # covered by the signature, so that it is not valid for anything but a record
 PROTOCOL_VERSION = 6  # a release with new forms raises it, and sends them once ``Quorum.older`` is empty
 OLDEST_VERSION = 5  # a node with an earlier one is outdated, and is refused
-RELEASE = "0.8"
+RELEASE = 8  # of 0.8. It takes one byte, since most of what a starting mesh sends is records
 RELEASES = {4: "0.5", 5: "0.6", 6: "0.7"}  # those that do not name themselves, by the version of the protocol
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
@@ -57,9 +57,10 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     boot: Any = b""
     machine: Any = ""
     keeping: Any = "yes"
-    release: Any = ""
+    release: Any = None
 
 
+_SHORT = {"yes": ""}  # every release reads an unknown ``keeping`` as "yes"
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Body)
 
@@ -115,7 +116,7 @@ def sign(
         raise ValueError(f"incarnation must be between 0 and {INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
     fields = [bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status]
-    fields += [is_guest, boot[:BOOT_PREFIX_BYTES] if durable else b"", machine, keeping, RELEASE]
+    fields += [is_guest, boot[:BOOT_PREFIX_BYTES] if durable else b"", machine, _SHORT.get(keeping, keeping), RELEASE]
     body = _encoder.encode(fields)
     return decode(identity.id, body + identity.sign(PURPOSE, mesh.id, body))
 
@@ -138,7 +139,6 @@ def _read(raw: bytes) -> MemberRecord:
     if not all(address.isascii() and address.isprintable() for address in body.addresses):
         raise ValueError("a member record has an address that is not printable ASCII")
     node = NodeId(body.node)
-    is_named = isinstance(body.release, str) and is_name(body.release)
     return MemberRecord(
         node=node,
         name=body.name,
@@ -156,5 +156,5 @@ def _read(raw: bytes) -> MemberRecord:
         boot=body.boot if isinstance(body.boot, bytes) else b"",
         machine=body.machine if is_machine(body.machine) else str(node),
         keeping=body.keeping if body.keeping in ("ending", "no") else "yes",
-        release=body.release if is_named else RELEASES.get(body.version, "newer"),
+        release=f"0.{body.release}" if type(body.release) is int else RELEASES.get(body.version, "newer"),
     )
