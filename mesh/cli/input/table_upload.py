@@ -100,7 +100,8 @@ class TableUpload:
             rows = self._content.rows_of(refused)
             problems = [Problem(text, "make the record smaller", rows.get(index, 0)) for index, text in refused.items()]
             raise BadFile(problems, len(problems), self._content.unit)
-        return answer
+        # A node of 0.5 does not report which of these fields had other values.
+        return answer | {"reset": answer.get("reset", absent if answer["replaced"] else [])}
 
     def _exchange(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
         answer: dict[str, Any] = {}
