@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from mesh.base.messages import Records, Rumour
+from mesh.base.messages import ProbeFor, ProbeVerdict, Records, Rumour
 from mesh.protocol import effects as fx
 from mesh.protocol.facts import MemberDown, MemberUp
 from mesh.protocol.members import ALIVE, DOWN, LEFT, MEMBERS_FEW, SUSPECT, MemberTable
@@ -271,3 +271,28 @@ def test_a_member_that_has_moved_is_dialled_at_its_new_address_without_waiting_f
         moved = sign(BOB, MESH, name="bob", incarnation=incarnation, left=False, addresses=addresses, durable=True)
         effects = lab.hear(ANN, Records([moved.raw])) + lab.wait(400, keep_alive=(ANN,))
         assert fx.Connect(BOB.id, addresses) in effects
+
+
+@pytest.mark.parametrize("cause", ["closed", "left"])
+def test_a_member_without_a_link_is_asked_about_again_once_the_peer_that_reached_it_is_gone(cause):
+    def wait(peers):
+        """Return the peers that are asked about the member within five seconds. Only Ann reaches it."""
+        asked = set()
+        for _ in range(50):
+            effects = lab.wait(100, keep_alive=peers)
+            for member in members_of(effects, fx.Connect):
+                lab.do(fx.DialRefused(member, False))
+            for peer, question in sent(effects, ProbeFor):
+                if question.target == node(0):
+                    asked.add(peer)
+                    verdict = "alive" if peer == ANN.id else "unlinked"
+                    lab.do(fx.Received(peer, ProbeVerdict(question.number, node(0), verdict)))
+        return asked
+
+    lab = Lab({}, *PEERS)
+    lab.hear(ANN, news(0, 1, ALIVE))
+    assert wait(PEERS) == {ANN.id, BOB.id}
+    assert (wait(PEERS), state_of(lab, node(0))) == (set(), ALIVE)
+    lab.do(fx.LinkClosed(ANN.id, cause))
+    assert wait((BOB,)) == {BOB.id}
+    assert state_of(lab, node(0)) is not ALIVE
