@@ -146,9 +146,10 @@ def test_the_app_does_not_run_in_the_mesh_of_a_test_that_has_created_its_directo
         name = node.mesh_name
     with Node(**alone) as node:
         assert node.mesh_name == name
-    monkeypatch.delenv(VARIABLE)
-    with pytest.raises(DataOfAnotherMesh, match="made-by-a-test"), Node(**alone):
-        pass
+    with monkeypatch.context() as patch:  # undone after the fixture, it would leave the variable to later tests
+        patch.delenv(VARIABLE)
+        with pytest.raises(DataOfAnotherMesh, match="made-by-a-test"), Node(**alone):
+            pass
 
 
 COPIES = """
