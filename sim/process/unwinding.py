@@ -23,6 +23,11 @@ from sim.base.task import SimTask
 WAITS_MAX = 100  # per task or thread, each of which raises ``WorldEnded``
 STEPS_MAX = 500_000  # lines and calls, against a loop that neither waits nor fails
 
+if sys.version_info >= (3, 15):
+    # Python crashes at an exception in a greenlet that was suspended before the first tracer, for lack of monitoring
+    # data. From here on, all code gets that data when it starts.
+    sys.monitoring.restart_events()
+
 
 class WorldEnded(BaseException):
     """Unwinds a task or a thread when its world is closed."""
@@ -79,6 +84,7 @@ def unwind_task(task: SimTask[Any]) -> None:
         with restoring_tracer():
             greenlet(contextvars.copy_context().run).switch(unwind)
     finally:
+        asyncio._set_running_loop(loop)  # a library's greenlet may have unwound ``asyncio.run``, and 3.14 checks this
         with suppress(RuntimeError):  # it has left by itself, to block
             asyncio._leave_task(loop, task)
         asyncio._set_running_loop(running)
