@@ -23,10 +23,9 @@ from sim.base.task import SimTask
 WAITS_MAX = 100  # per task or thread, each of which raises ``WorldEnded``
 STEPS_MAX = 500_000  # lines and calls, against a loop that neither waits nor fails
 
+# Python 3.15 crashes at an exception in a greenlet that was suspended before the first change of monitoring.
 if sys.version_info >= (3, 15):
-    # Python crashes at an exception in a greenlet that was suspended before the first tracer, for lack of monitoring
-    # data. From here on, all code gets that data when it starts.
-    sys.monitoring.restart_events()
+    sys.monitoring.restart_events()  # counts as that change, and traces nothing
 
 
 class WorldEnded(BaseException):
