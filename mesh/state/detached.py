@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 
 from crdt.core.blocks import DIGEST_BYTES, Block
 from crdt.engine.paging import Maps, blocks_in, maps_in, tables_in
+from mesh.base.pinned_path import file_identity
 from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.volume import directory_of
@@ -225,9 +226,9 @@ class _StoppedDirectory:
     def find(cls, directory: Path | None) -> _StoppedDirectory | None:
         if directory is None or not _STOPPED:
             return None
-        from mesh.state.disk.read_only import identity_of
+        from mesh.state.disk.sqlite import FILE
 
-        identity = identity_of(directory)
+        identity = file_identity(directory / FILE)
         return None if identity is None else _STOPPED.get(identity)
 
     @classmethod
@@ -235,9 +236,10 @@ class _StoppedDirectory:
         """Return the shared instance for ``directory``, or ``None`` if no connection to it can stay open."""
         if directory is None or not files.CAN_REMOVE_OPEN:
             return None
-        from mesh.state.disk.read_only import ReadOnlyDatabase, identity_of
+        from mesh.state.disk.read_only import ReadOnlyDatabase
+        from mesh.state.disk.sqlite import FILE
 
-        identity = identity_of(directory)
+        identity = file_identity(directory / FILE)
         return None if identity is None else _STOPPED.setdefault(identity, cls(ReadOnlyDatabase(directory)))
 
     def add(self, space: _DetachedSpace) -> None:

@@ -16,7 +16,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from mesh.base.pinned_path import file_identity
 from mesh.state.disk.sqlite import FILE
 from mesh.state.disk.sqlite_rows import CHECK_BYTES, checksum
 from mesh.transport.runtime.process_forks import keep
@@ -56,11 +55,6 @@ class ReadOnlyDatabase:
             with suppress(sqlite3.Error), closing(_connect(self.directory, is_immutable=False)) as connection:
                 value = _intact(connection, table, key)
         return value
-
-
-def identity_of(directory: Path) -> tuple[int, int] | None:
-    """Return what identifies the database in ``directory`` under any path, or ``None`` if it was removed."""
-    return file_identity(directory / FILE)
 
 
 def _connect(directory: Path, *, is_immutable: bool) -> sqlite3.Connection:

@@ -339,13 +339,12 @@ class SqliteStorage:
         for name, identity in self._files.items():
             path = directory / name
             found = file_identity(path)
-            if found == identity:
-                continue
-            what = "disappeared or became inaccessible" if found is None else "was replaced"
-            raise StorageFault(
-                f"{path} {what} while its node was running; nothing was written. Put the original back to resume, or "
-                "restart the node to use the current files"
-            )
+            if found != identity:
+                what = "disappeared or became inaccessible" if found is None else "was replaced"
+                raise StorageFault(
+                    f"{path} {what} while its node was running; nothing was written. Put the original back to resume, "
+                    "or restart the node to use the current files"
+                )
 
     def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
         """Apply ``deletes`` and ``puts`` atomically. On a full volume the blob cache is emptied and not written."""
