@@ -6,6 +6,7 @@ import _thread
 import atexit
 import errno
 import math
+import multiprocessing.forkserver
 import os
 import signal
 import sys
@@ -14,7 +15,6 @@ import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from multiprocessing.process import BaseProcess
 from typing import Any
 
 from sim.base.errors import NotSimulated
@@ -201,7 +201,8 @@ def _signal_thread(scheduler: Scheduler, original: Function, thread: int, number
     _signal_process(scheduler, original, 0, number)
 
 
-@isolated_stand_in(BaseProcess, "start")
+@stand_in(multiprocessing.forkserver, "connect_to_new_process")  # else the error would be about its Unix socket
+@isolated_stand_in(multiprocessing.process.BaseProcess, "start")
 @isolated_stand_in(os, "posix_spawn", "posix_spawnp")
 def _refuse_child(*_: object, **__: object) -> None:
     raise NotSimulated(NO_FORK)

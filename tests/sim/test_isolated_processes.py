@@ -199,11 +199,13 @@ def test_a_failed_run_names_the_shared_packages_that_the_app_imports():
         raise KeyError("sales")
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_a_child_process_is_refused_with_the_recipes(method):
+@pytest.mark.parametrize(
+    ("method", "isolated"), [("fork", True), ("spawn", True), ("forkserver", True), ("forkserver", False)]
+)
+def test_a_child_process_is_refused_with_the_recipes(method, isolated):
     import multiprocessing
 
-    with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World(isolated=True) as world:
+    with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World(isolated=isolated) as world:
         world.host("app", multiprocessing.get_context(method).Process().start)
 
 
