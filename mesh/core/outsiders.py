@@ -23,8 +23,7 @@ def watch_under_pytest(runtime: Runtime, *, has_seeds: bool) -> None:
 
     def look() -> None:
         for member in runtime.stack.swim.table:
-            record = member.record
-            if member.state.is_present and record.durable and record.node not in _STARTED:
-                FOUND[record.node] = record.name
+            if member.state.is_present and member.record.durable and member.record.node not in _STARTED:
+                FOUND[member.record.node] = member.record.name
 
     runtime.on_members.add(look)
