@@ -9,7 +9,7 @@ HEALTH_KEYS = ("behind", "disk", "keeper", "last_seen_s", "release", "retired")
 
 
 def is_finished(member: Mapping[str, Any]) -> bool:
-    """Whether a member has left and had no disk, like a finished script."""
+    """Whether a member has left and had no disk, like a finished script. A 0.5 node does not report disks."""
     return member["state"] == "left" and member.get("disk") == "none" and not member.get("revoked")
 
 
