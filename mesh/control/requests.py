@@ -58,7 +58,8 @@ def requests_in(modules: tuple[str, ...]) -> dict[str, type[ControlRequest]]:
 def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
     """The request in ``raw``, of the core or of ``modules``. Raises ``NoSuchRequest``, and ``ValueError``."""
     tag = Head.of(raw).do
-    kind = requests_in((*CORE, *modules)).get(tag)
+    # One module at a time: importing all would delay the first request by a fifth of a second.
+    kind = next(filter(None, (requests_in((module,)).get(tag) for module in (*CORE, *modules))), None)
     if kind is None:
         raise NoSuchRequest(f"the running node (gossamer {own_version()}) does not know the request {tag!r:.80}")
     try:
