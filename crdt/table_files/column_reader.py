@@ -14,7 +14,7 @@ from crdt.table_files.json_values import from_json
 from crdt.table_files.numbers import NumberReader, is_number
 from crdt.table_files.problems import BadCell, quoted
 from crdt.table_files.sheet import MISSING, Sheet
-from crdt.table_files.times import DateReader, FormattedDateReader
+from crdt.table_files.times import UNIX_UNITS, DateReader, date_reader
 from crdt.table_files.workbook_cells import DateCell, ErrorCell, NumberCell
 
 NUMBER_KINDS = ("int", "float", "number", "decimal")
@@ -32,8 +32,9 @@ class ColumnReader:
         self._is_json = sheet.is_json
         self._unit = sheet.unit
         self.numbers = _number_reader(sheet, column)
-        self._dates = DateReader() if date_format is None else FormattedDateReader(date_format)
+        self._dates = date_reader(date_format)
         self._has_date_format = date_format is not None and column.kind in DATE_KINDS
+        self._is_unix_time = self._has_date_format and date_format in UNIX_UNITS
         self._read_other = str if column.kind in NUMBER_KINDS else reader_of(column, self._dates)
         self._unproven = self._dates if column.kind in DATE_KINDS else self.numbers
         self._no_value = ""  # the first cell such as NA that was read as None
@@ -98,6 +99,8 @@ class ColumnReader:
         if type(cell) is ErrorCell:
             raise cell.problem()
         assert type(cell) is NumberCell
+        if self._is_unix_time:
+            return self._read_text(f"{Decimal(cell):f}")
         text = str(cell) if self.column.kind in ("float", "number") else cell.as_shown()
         return self.numbers.convert(text, text) if self.numbers else self._read_other(text)
 
@@ -118,6 +121,8 @@ class ColumnReader:
             return self._read_text(cell)
         if type(cell) is int and self._has_date_format:  # such as 20261231
             return self._read_text(str(cell))
+        if type(cell) in (float, Decimal) and self._is_unix_time:
+            return self._read_text(f"{Decimal(str(cell)):f}")
         try:
             return from_json(cell, self.column.options)
         except RecursionError:

@@ -10,13 +10,15 @@ import re
 import warnings
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import UTC, date, datetime, time
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
 from crdt.table_files.problems import BadCell, quoted
 
 DATE_REMEDY = "write it as 2026-12-31 (YYYY-MM-DD in a spreadsheet), or give --date-format, such as %m/%d/%y"
 SERIAL_REMEDY = "if it is a serial date, format its column as YYYY-MM-DD in the spreadsheet, and save the file again"
+UNIX_REMEDY = "if it is a Unix timestamp, give --date-format %s, or %s%3N for milliseconds"
+UNIX_UNITS = {"%s": 0, "%s%3N": 3, "%s%6N": 6, "%s%9N": 9}  # the formats of GNU date, with their digits below a second
 MIDNIGHT = "00:00:00"
 MONTHS = (
     "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
@@ -45,11 +47,16 @@ _DURATION = re.compile(r"(-?)(\d{1,9}):([0-5]\d):([0-5]\d)(?:[.,](\d{1,9}))?")
 _FINAL_TIME = re.compile(rf"(?:T|,?\s)(?P<clock>{_TIME.pattern})$", re.IGNORECASE)
 _ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d")
 _SERIAL_DATE = re.compile(r"\d{5}([.,]\d+)?")  # a spreadsheet's count of days, for which strptime has no code
+_NUMBER = re.compile(r"-?\d{1,20}([.,]\d{1,20})?", re.ASCII)
+_UNIX_TIME = re.compile(r"\d{10}(\d{3})?([.,]\d+)?")  # of recent decades, in seconds or milliseconds
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _SAMPLE = datetime(2026, 12, 31, 14, 30, tzinfo=UTC)
 
 
 def check_date_format(format: str) -> None:
     """Raise ``ValueError`` unless ``strptime`` reads whole dates with ``format``. It would invent the missing parts."""
+    if format in UNIX_UNITS:
+        return
     if "%Z" in format:
         raise ValueError("%Z would drop the time zone; use %z, or give only the format of the date")
     with suppress(ValueError, re.error), warnings.catch_warnings(action="ignore"):  # Python warns of a missing year
@@ -89,9 +96,7 @@ class DateReader:
     def _split(self, cell: str) -> tuple[date, str]:
         found = next(filter(None, (pattern.fullmatch(cell) for pattern in (*_KNOWN_ORDERS, _OPEN_ORDER))), None)
         if found is None:
-            raise BadCell(
-                f"{quoted(cell)} is not a date", SERIAL_REMEDY if _SERIAL_DATE.fullmatch(cell) else DATE_REMEDY
-            )
+            raise BadCell(f"{quoted(cell)} is not a date", _remedy_for_number(cell) or DATE_REMEDY)
         if len(found["year"]) == 2:
             raise BadCell(f"{quoted(cell)} has a year without its century", DATE_REMEDY)
         if found.re is _OPEN_ORDER:
@@ -144,7 +149,48 @@ class FormattedDateReader(DateReader):
         if _ISO_DATE.match(cell) and not self._contradicts_iso:
             return super()._split(cell)
         text = f"{quoted(cell)} is not a date in the format {quoted(self._format)}"
-        raise BadCell(text, SERIAL_REMEDY if _SERIAL_DATE.fullmatch(cell) else "correct it, or change --date-format")
+        raise BadCell(text, _remedy_for_number(cell) or "correct it, or change --date-format")
+
+
+class UnixTimeReader(DateReader):
+    """Reads Unix timestamps as times in UTC. Like ``FormattedDateReader``, it also accepts the form of ISO 8601."""
+
+    def __init__(self, format: str) -> None:
+        super().__init__()
+        self._digits = UNIX_UNITS[format]
+
+    def survey(self, cells: Iterable[tuple[int, str]], unit: str) -> bool:
+        return True
+
+    def read_date(self, cell: str) -> str:
+        day, clock = self._split(cell)
+        return day.isoformat() if clock == f"{MIDNIGHT}Z" else super().read_date(cell)
+
+    def _split(self, cell: str) -> tuple[date, str]:
+        if _ISO_DATE.match(cell):
+            return super()._split(cell)
+        if not _NUMBER.fullmatch(cell):
+            raise BadCell(f"{quoted(cell)} is not a Unix timestamp", "correct it, or change --date-format")
+        microseconds = round(Decimal(cell.replace(",", ".")).scaleb(6 - self._digits))
+        try:
+            moment = _EPOCH + timedelta(microseconds=microseconds)
+        except OverflowError:
+            remedy = "give --date-format %s%3N for milliseconds, %s%6N for microseconds, or %s%9N for nanoseconds"
+            raise BadCell(f"{quoted(cell)} is a time outside of the years 1 to 9999", remedy) from None
+        return moment.date(), f"{moment.time().isoformat()}Z"
+
+
+def date_reader(format: str | None) -> DateReader:
+    """Return the reader for one column. ``format`` has passed ``check_date_format``."""
+    if format is None:
+        return DateReader()
+    return UnixTimeReader(format) if format in UNIX_UNITS else FormattedDateReader(format)
+
+
+def _remedy_for_number(cell: str) -> str | None:
+    if _SERIAL_DATE.fullmatch(cell):
+        return SERIAL_REMEDY
+    return UNIX_REMEDY if _UNIX_TIME.fullmatch(cell) else None
 
 
 def _readings(found: re.Match[str]) -> dict[bool, date]:

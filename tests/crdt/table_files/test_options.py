@@ -82,6 +82,29 @@ def test_typed_cells_and_iso_dates_keep_their_meaning(format: str, date_format: 
     assert entries(file_of(format, ["day"], [cell]), date_format=date_format) == [Entry(date(2027, 1, 2))]
 
 
+@pytest.mark.parametrize("format", FILE_FORMATS)
+@pytest.mark.parametrize(("date_format", "per_second"), [("%s", 1), ("%s%3N", 1000)])
+@given(st.integers(-(10**12), 4 * 10**12))
+def test_unix_timestamps_are_read_as_utc(format: str, date_format: str, per_second: int, milliseconds: int) -> None:
+    cell = milliseconds if per_second == 1000 else milliseconds / 1000
+    (entry,) = entries(file_of(format, ["day", "at"], [86_400 * per_second, cell]), date_format=date_format)
+    assert (entry.day, entry.at) == (date(1970, 1, 2), datetime.fromtimestamp(milliseconds / 1000, UTC))
+
+
+@pytest.mark.parametrize(
+    ("date_format", "column", "cell", "text"),
+    [
+        (None, "at", "1798761600", "--date-format %s"),
+        ("%s", "at", "1798761600000", "%s%3N for milliseconds"),
+        ("%s", "at", "1e999999", "not a Unix timestamp"),
+        ("%s", "day", "1798761601", "has a time"),
+    ],
+)
+def test_a_timestamp_in_another_unit_names_the_format(date_format: str, column: str, cell: str, text: str) -> None:
+    with pytest.raises(BadFile, match=text):
+        entries(file_of("csv", [column], [cell]), date_format=date_format)
+
+
 def test_a_format_may_have_a_time_and_a_zone() -> None:
     (entry,) = entries(b"at\n2.1.27 14.30 +0100\n", date_format="%d.%m.%y %H.%M %z")
     assert entry.at == datetime(2027, 1, 2, 13, 30, tzinfo=UTC)
