@@ -101,6 +101,7 @@ nav:
           - From Celery and Temporal: guides/from-celery-and-temporal.md
       - Your app:
           - Clients: guides/clients.md
+          - Embedding in an app: guides/embedding.md
           - Web apps: guides/web-apps.md
           - Tables in a web app: guides/web-tables.md
           - Events, hooks and logs: guides/events-and-logs.md

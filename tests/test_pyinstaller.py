@@ -1,4 +1,4 @@
-"""A program that plain ``pyinstaller`` has built runs a node, with the extensions that it loads late."""
+"""A program that plain ``pyinstaller`` has built runs a node with its late imports, and shares its directory."""
 
 import subprocess
 import sys
@@ -9,6 +9,9 @@ pytest.importorskip("PyInstaller")
 
 PROGRAM = """
 import asyncio
+import subprocess
+import sys
+from dataclasses import dataclass
 import gossamer
 from gossamer import Agent, Client, Node, TaskContext
 
@@ -26,7 +29,27 @@ async def main() -> None:
             task = await client.submit("report", {"topic": "tea"})
             print(node.counter("visits").value, await task, gossamer.__version__ in node.metrics())
 
-asyncio.run(main())
+@dataclass
+class Visit:
+    pass
+
+def share() -> None:
+    # The child is a client at first, and takes over when this process has left the block.
+    with Client(data="data", node={"listen": "127.0.0.1:0", "discovery": False}, secret="a secret for tests") as client:
+        visits = client.table("log", Visit)
+        visits.add(Visit())
+        if sys.argv[1:]:
+            print(flush=True)
+            sys.stdin.read()
+            print(len(visits))
+            return
+        child = subprocess.Popen([sys.executable, "child"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        child.stdout.readline()
+    print(child.communicate()[0], end="")
+
+if not sys.argv[1:]:
+    asyncio.run(main())
+share()
 """
 
 
@@ -37,4 +60,4 @@ def test_a_frozen_program_runs_twice_on_its_data(tmp_path):
     subprocess.run([sys.executable, "-m", "PyInstaller", "--log-level", "ERROR", "visits.py"], cwd=tmp_path, check=True)
     program = tmp_path / "dist" / "visits" / "visits"
     for visits in (1, 2):
-        assert subprocess.check_output([program], cwd=tmp_path, text=True) == f"{visits} TEA True\n"
+        assert subprocess.check_output([program], cwd=tmp_path, text=True) == f"{visits} TEA True\n{2 * visits}\n"

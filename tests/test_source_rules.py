@@ -109,7 +109,7 @@ DOORS = (
     "transport/runtime/threads.py", "transport/network/host_names.py", "sim/*",
     "transport/runtime/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/atomic_blocks.py",  # for threads of the program
-    "mesh/client.py", "mesh/control/client/background.py",  # the same
+    "mesh/client.py", "mesh/control/client/background.py", "mesh/control/client/folder_locks.py",  # the same
     "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
     "mesh/state/replica/indexes.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
     "mesh/state/disk/read_only.py", "mesh/state/disk/fork_gate.py",  # the same

@@ -7,7 +7,7 @@ identity, so the items of the versions must first be matched with each other.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -56,6 +56,44 @@ class ListAsRead(NamedTuple):
     sources: Sources | None = None
     current: list[Value] | None = None
     on_replaced: Callable[[str], None] | None = None
+
+
+def kept_items(shape: Shape, old: Value, new: Value, sources: Sources) -> list[tuple[int, int]]:
+    """Return which items of lists in ``old`` are which in ``new``, by their positions among all dicts of both.
+
+    Unlike ``sources``, this can be sent to a node that does not have the model.
+    """
+    positions = {id(plain): position for position, plain in enumerate(_dicts([old, new]))}
+    return [(positions[id(before)], positions[id(after)]) for before, after in _paired_items(shape, old, new, sources)]
+
+
+def sources_of(kept: list[tuple[int, int]], old: Value, new: Value) -> Sources:
+    """Return the ``Sources`` by which copies of ``old`` and ``new`` get the result of ``kept_items``."""
+    dicts = list(_dicts([old, new]))
+    return {id(dicts[position]): (pair, dicts[position]) for pair in kept for position in pair}
+
+
+def _paired_items(shape: Shape, old: Value, new: Value, sources: Sources) -> Iterator[tuple[Value, Value]]:
+    kinds = {shape.kind_for(old), shape.kind_for(new)}
+    if kinds == {"map"}:
+        for key in old:
+            if key in new:
+                yield from _paired_items(shape.at(key), old[key], new[key], sources)
+    elif kinds == {"list"}:
+        item = shape.entries or REGISTER
+        for index, origin in match_items(item, new, old, sources).items():
+            if type(old[origin]) is type(new[index]) is dict:
+                yield old[origin], new[index]
+                yield from _paired_items(item, old[origin], new[index], sources)
+
+
+def _dicts(plain: Value) -> Iterator[Value]:
+    if type(plain) is dict:
+        yield plain
+        plain = [*plain.values()]
+    if type(plain) in (list, tuple):
+        for part in plain:
+            yield from _dicts(part)
 
 
 def is_same(one: Value, other: Value) -> bool:

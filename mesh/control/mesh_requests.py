@@ -75,6 +75,22 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
                 end()
 
 
+class Attach(ControlQuery, frozen=True, tag="attach"):
+    """The first request of a client that uses only this data directory's node, which then answers it to its end.
+
+    ``is_resuming``: the client has used the previous node of the directory. A node that knows this request also keeps
+    the receipts of writes.
+    """
+
+    is_resuming: bool = False
+
+    async def answer(self, node: CoreNode) -> Any:
+        extension = ClientsExtension.of(node)
+        extension.is_attached = True
+        extension.has_taken_over |= self.is_resuming
+        return True
+
+
 class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
     """``Changes`` without members and agents. A client requests this after a refusal, since its stream may lag."""
 

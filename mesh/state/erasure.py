@@ -1,12 +1,13 @@
 """Erases deleted data from the files of a running node, for ``gossamer compact``. It changes no document.
 
-A delete is one more frame in a log. The deleted value stays in five places, which are cleared in this order:
+A delete is one more frame in a log. The deleted value stays in six places, which are cleared in this order:
 
-1. earlier frames and the base, until the logs are compacted up to their heads;
-2. the pieces and blocks of earlier bases, until their last reader has finished;
-3. the mirror, which follows only the tables that are open, and is deleted;
-4. the unused parts of the database's pages, and its write-ahead log;
-5. the temporary copies of backups that were killed, or are still running.
+1. the receipts of clients' writes, for ten minutes;
+2. earlier frames and the base, until the logs are compacted up to their heads;
+3. the pieces and blocks of earlier bases, until their last reader has finished;
+4. the mirror, which follows only the tables that are open, and is deleted;
+5. the unused parts of the database's pages, and its write-ahead log;
+6. the temporary copies of backups that were killed, or are still running.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from mesh.state.disk.temporary_copies import remove_stale_copies
 from mesh.state.disk.volume import directory_of
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.members.decisions import SPACE as DECISIONS
+from mesh.state.receipts import Receipts
 from mesh.state.replica.compaction import base
 from mesh.state.replica.repair import forced_compaction
 from mesh.state.replica.replica import Replica
@@ -56,10 +58,13 @@ class RewritableFile(Protocol):
 class Erasure:
     """Erases for all spaces of a node, one run at a time."""
 
-    def __init__(self, services: Services, replicas: Mapping[str, Replica], detachment: Detachment) -> None:
+    def __init__(
+        self, services: Services, replicas: Mapping[str, Replica], detachment: Detachment, receipts: Receipts
+    ) -> None:
         self._services = services
         self._replicas = replicas
         self._detachment = detachment
+        self._receipts = receipts
         self._lock = asyncio.Lock()
 
     async def run(self) -> list[str]:
@@ -67,6 +72,7 @@ class Erasure:
         async with self._lock:
             await self._remove_copies()  # the rewrite may need their space
             await self._retry_disk()
+            self._receipts.remove_all()
             for replica in self._replicas.values():
                 replica.writer.seal()
             await self._services.journal.write([])

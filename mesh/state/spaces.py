@@ -46,6 +46,7 @@ from mesh.state.members.upkeep import Upkeep
 from mesh.state.members.writers import Writers
 from mesh.state.open_spaces import OpenSpaces
 from mesh.state.positions import LogPositions
+from mesh.state.receipts import Receipts
 from mesh.state.replica.compaction.shrinking import shrink
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining.joining import join
@@ -157,9 +158,10 @@ class Spaces:
 
         # The disk.
         self.batch = Batch(services.env, self.journal, self._seal_all)  # commits other records with the spaces' writes
+        self.receipts = Receipts(services.env, services.storage, self.journal, self.batch)
         self._disk_status = DiskStatus(services)
         self._detachment = Detachment(services, replicas)
-        self.erasure = Erasure(services, replicas, self._detachment)
+        self.erasure = Erasure(services, replicas, self._detachment, self.receipts)
         # Every part above needs the journal, so it exists before its listeners.
         self.journal.on_fault = self._disk_status.on_fault
         self.journal.on_recovered = self._on_recovered
@@ -276,6 +278,7 @@ class Spaces:
         self._reports.close()
         self._upkeep.close()
         self._disk_status.close()
+        self.receipts.close()
         self.journal.close()
         for replica in self._replicas.values():
             replica.indexes.close()

@@ -213,6 +213,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Table.undelete": lambda _, node: filled(with_trash(node), "pop", "a").undelete("a"),
     "ClientTable.undelete": lambda it, _: filled(it, "delete", "a").undelete("a"),
     "Table.pop": lambda it, _: it.pop("a"),
+    "ClientTable.pop": lambda it, _: it.pop("a"),
     "Space.restore": lambda it, _: it.restore(it.export()),
     "Space.to_sqlite": lambda it, _: it.to_sqlite(f"{fresh()}.db"),
     "Space.close": lambda it, _: it.close(),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from mesh.base.simulated_process import SIMULATED
 from mesh.transport.runtime.process_forks import keep
@@ -14,18 +14,31 @@ from mesh.transport.system_env import LoopThread
 T = TypeVar("T")
 
 
-class _Shared:
-    """One thread for the whole process. It is a daemon and is never closed, since a client has nothing to save: so
-    other threads and ``atexit`` functions can use it to the last."""
+class PerProcess(Generic[T]):
+    """Has one result of ``create`` for each process: for this one, for each fork, and for each simulated one."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._renew()
+        at_fork(self._renew)
+
+    def _renew(self) -> None:
+        self._real = self._create()
+
+    def get(self) -> T:
+        if (simulated := SIMULATED.get()) is None:
+            return self._real
+        own: T = simulated.locals.setdefault(self, self._create())
+        return own
+
+
+class SharedThread:
+    """One thread for a whole process, which starts at its first use. It is a daemon and is never closed, so other
+    threads and ``atexit`` functions can use it to the last."""
 
     def __init__(self) -> None:
-        self.forget()
-
-    def forget(self) -> None:
         self.lock = threading.Lock()
-        self.thread = None
-
-    thread: LoopThread | None
+        self.thread: LoopThread | None = None
 
     def get(self) -> LoopThread:
         with self.lock:
@@ -35,15 +48,7 @@ class _Shared:
             return self.thread
 
 
-_SHARED = _Shared()
-at_fork(_SHARED.forget)
-
-
-def _shared() -> _Shared:
-    if (simulated := SIMULATED.get()) is None:
-        return _SHARED
-    own: _Shared = simulated.locals.setdefault(_Shared, _Shared())
-    return own
+_SHARED = PerProcess(SharedThread)
 
 
 class Background(LoopThread):
@@ -61,16 +66,16 @@ class Background(LoopThread):
         return self._is_closed
 
     def is_here(self) -> bool:
-        return (thread := _shared().thread) is not None and thread.is_here()
+        return (thread := _SHARED.get().thread) is not None and thread.is_here()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        if (thread := _shared().get()) is not self._started_on:
+        if (thread := _SHARED.get().get()) is not self._started_on:
             thread.run(self._start)
             self._started_on = thread
         return thread.run(work)
 
     def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Refuse further work, and run ``stop`` if the thread runs in this process."""
-        if not self._is_closed and (thread := _shared().thread) is not None:
+        if not self._is_closed and (thread := _SHARED.get().thread) is not None:
             thread.run(stop)
         self._is_closed = True

@@ -11,7 +11,7 @@ from typing import Any, Generic, Self
 from crdt.tables.change import PlainChange, Record, RecordChange
 from crdt.tables.reading import ABSENT
 from mesh.base.errors import AnswerLost
-from mesh.control.client.connection import Attempt, Connection, member_of
+from mesh.control.client.connection import Connection, member_of
 from mesh.control.session import Channel, Lost
 from mesh.control.table_requests import WatchTable
 from mesh.transport.tasks import resolve_if_pending, start_later
@@ -84,7 +84,7 @@ def plain_change(value: list[Any]) -> PlainChange:
 async def _hold(connection: Connection, request: WatchTable, begun: asyncio.Future[Channel | Exception]) -> None:
     """Open the stream, and keep it open until it fails, or this task is cancelled."""
     outcome: Exception = StopAsyncIteration()
-    attempt = Attempt()
+    attempt = connection.attempt()
     try:
         while not begun.done():
             with attempt:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from mesh.base.errors import AnswerLost
-from mesh.control.client.connection import Attempt, Connection
+from mesh.control.client.connection import Connection
 from mesh.control.mesh_requests import from_plain
 from mesh.control.session import Lost
 from mesh.extensions.agents.caller import RETRIES, Answers
@@ -92,7 +92,7 @@ async def _call(
     connection = connect()
     clock, arguments, repeated = asyncio.get_running_loop().time, plain(arguments), 0
     deadline = None if timeout is None else clock() + timeout
-    attempt = Attempt()
+    attempt = connection.attempt()
     while True:
         with attempt:
             member = (await connection.session()).link.peer
@@ -120,7 +120,7 @@ async def _stream(
 ) -> AsyncGenerator[Any, None]:  # fmt: skip
     """See ``Node.call``. Raises ``AnswerLost`` if the member fails."""
     connection = connect()
-    attempt = Attempt()
+    attempt = connection.attempt()
     while True:
         with attempt:
             member = (await connection.session()).link.peer

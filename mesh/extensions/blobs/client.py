@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
 from contextlib import aclosing
 
-from mesh.control.client.connection import Attempt, Connection
+from mesh.control.client.connection import Connection
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.session import Kind, Lost
 from mesh.extensions.blobs.blobs import BlobRef, Blobs, Data, name_of
@@ -26,7 +26,7 @@ class RemoteBlobs(Blobs):
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
         connection = self._connection()
         request = BlobUpload(copies, keep, namespace=self._namespace)
-        attempt = Attempt()
+        attempt = connection.attempt()
         while True:
             with attempt:
                 if isinstance(data, AsyncIterable):
@@ -63,7 +63,7 @@ class RemoteBlobs(Blobs):
         connection = self._connection()
         request = BlobGet(name_of(ref), namespace=self._namespace)
         done = 0
-        attempt = Attempt()
+        attempt = connection.attempt()
         while True:
             with attempt:
                 async with connection.open(request) as channel:

@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
-from mesh.control.client.connection import Attempt, Connection
+from mesh.control.client.connection import Connection
 from mesh.control.link_session import LinkSession
 from mesh.control.session import Channel, Lost
 from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Changes, Outcome, Page, Range, Transaction
@@ -57,7 +57,7 @@ class RemoteBackend(Backend):
     async def transact(self, transaction: Transaction, *, timeout: float) -> Outcome:
         transaction.check()
         transaction = replace(transaction, id=self._connection.env.rng("writes").randbytes(16), after=self._revision)
-        attempt = Attempt()
+        attempt = self._connection.attempt()
         while True:
             request = WriteKeys(msgspec.msgpack.encode(transaction), attempt.was_sent, timeout)
             try:
@@ -76,7 +76,7 @@ class RemoteBackend(Backend):
                 raise
 
     async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
-        attempt = Attempt()
+        attempt = self._connection.attempt()
         while True:
             with attempt:
                 async with self._connection.open(WatchKeys(keys.start, keys.end, after, timeout)) as channel:
@@ -90,7 +90,7 @@ class RemoteBackend(Backend):
         await self._connection.ask(ChangeLease("grant", lease, timeout, ttl_s))
 
     async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
-        attempt = Attempt()
+        attempt = self._connection.attempt()
         while True:
             with attempt:
                 session = await self._connection.session()

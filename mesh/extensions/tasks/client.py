@@ -14,7 +14,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
-from mesh.control.client.connection import Attempt, Connection
+from mesh.control.client.connection import Connection
 from mesh.extensions.agents.client import agents_of
 from mesh.extensions.records.errors import NoQuorum, NotWritten
 from mesh.extensions.tasks.api.handle import PATIENCE_S, TaskHandle
@@ -109,7 +109,7 @@ class RemoteSource:
         if large_of(stored) is None:
             return bytes(stored)
         connection = self._connection()
-        attempt = Attempt()
+        attempt = connection.attempt()
         while True:
             with attempt:
                 async with connection.open(Load(self.id, self.view.reader, bytes(stored))) as channel:
@@ -160,7 +160,7 @@ class RemoteTasks(Reasons):
         raise NoQuorum(submission.id or "", {}, "a new task", may_take_effect=True)
 
     async def _create(self, connection: Connection, submission: Submission, returns: Any) -> TaskHandle:
-        attempt = Attempt()
+        attempt = connection.attempt()
         while True:
             with attempt:
                 if attempt.was_sent and (plan := submission.plan) is not None:
@@ -188,7 +188,7 @@ class RemoteTasks(Reasons):
     async def list(self, **filters: Any) -> TaskList:
         connection, since = self._connection(), filters.get("since")
         filters["since"] = since.astimezone() if isinstance(since, datetime) else to_seconds(since)
-        attempt = Attempt()
+        attempt = connection.attempt()
         while True:
             with attempt:
                 async with connection.open(List(filters)) as channel:

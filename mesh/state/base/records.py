@@ -27,6 +27,8 @@
     meta    b"probe"                   written to test whether commits succeed again
     meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)
     meta    b"non-keeper", node        empty; that former member had ``keeper=False`` (``former_disks.py``)
+    meta    b"receipt/", slot          the result of a client's latest write in that slot (``receipts.py``)
+    meta    b"receipts-horizon"        the time of the latest receipt that was removed (``receipts.py``)
     meta    b"unconfirmed", ...        a blob that this node has sent to too few keepers (``blobs/redundancy.py``)
 
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.

@@ -29,7 +29,7 @@ ALLOWED = {
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
-        watch-agents* routes* schedules* locks* kv-keys* largest-blobs* folder-list* task-batch
+        attach* watch-agents* routes* schedules* locks* kv-keys* largest-blobs* folder-list* task-batch
         trust.statements* trust.cut trust.publish blob-confirm""",
     "by its fields": """preview*
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
@@ -37,7 +37,7 @@ ALLOWED = {
         task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export table-export
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
-        table-batch table-get-many* table-expire table-lacking* table-fill
+        table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults
         trash-delete trash-revert trash-batch trash-list* trash-undelete trash-empty
         sql* sql-preview* space-tables* table-records*""",
 }

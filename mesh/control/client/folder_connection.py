@@ -1,0 +1,185 @@
+"""The connection of a client with ``node=``. It uses only the node of its data directory, wherever that runs.
+
+When that node ends, each connection tries to start the next one in its own process, and one of them succeeds. This is
+called a takeover. Failing over to another member instead would leave the directory without a node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from math import inf
+from typing import Protocol
+
+import msgspec
+
+from mesh.base.waits import wait_for_event
+from mesh.base.write_id import SLOT_BYTES, WriteId
+from mesh.control.client.connection import Attempt, Connection, Request
+from mesh.control.client.errors import MeshUnreachable
+from mesh.control.client.failover import Memory
+from mesh.control.client.local_node import Admission
+from mesh.control.link_session import LinkSession
+from mesh.control.mesh_requests import Attach
+from mesh.control.session import Channel, Lost
+from mesh.core.control_request import NoSuchRequest
+from mesh.transport.backoff import Backoff
+from mesh.transport.base import Env
+from mesh.transport.upkeep import Upkeep
+
+POLL_S = 0.02  # between two searches for the node while a request waits
+RESTART_S = 1.0  # after a start has failed during a takeover, so that other processes get their turn
+RETRIES_S = 60.0  # a request is retried for this long, since short commands may hand the directory on many times
+
+
+class Folder(Protocol):
+    """A data directory whose node any of its clients may run. ``mesh/shared_folder.py`` implements it."""
+
+    async def find(self, env: Env) -> Admission:
+        """Ask the running node how to connect. Raises ``MeshUnreachable`` if none answers."""
+
+    async def start(self, *, is_takeover: bool) -> bool:
+        """Start the node in this process, and return True. Return False if another process has the directory."""
+
+    def check(self, admission: Admission) -> None:
+        """Raise unless the running node is one that this client may use."""
+
+
+class FolderConnection(Connection):
+    """Keeps a client connected to the node of ``folder``, and starts that whenever no process runs it."""
+
+    def __init__(self, folder: Folder, timeout_s: float, memory: Memory) -> None:
+        self._folder = folder
+        self._admission: Admission
+        self._error: Exception | None = None  # why the latest start has failed, or the node is not the right one
+        self._failed_at = -inf
+        self._lost_at = -inf  # when the latest session ended
+        self._is_starting = False
+        self._free_slots: list[WriteId] = []  # each with its latest write
+        super().__init__(None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory)
+
+    # -- requests ----------------------------------------------------------------------------------------------------
+
+    def attempt(self) -> Attempt:
+        return Attempt(RETRIES_S)
+
+    @contextmanager
+    def write_id(self) -> Iterator[WriteId]:
+        last = self._free_slots.pop() if self._free_slots else WriteId(self.env.entropy(SLOT_BYTES), 0, 0)
+        id = WriteId(last.slot, last.sequence + 1, max(self.env.now(), 0))
+        yield id
+        self._free_slots.append(id)  # not after an error, since the write may then still be running
+
+    async def session(self, patience_s: float = 0.0) -> LinkSession:
+        """The timeout does not apply to a start in this process, which takes long for a large directory."""
+        is_takeover = self._is_takeover
+        try:
+            return await super().session(patience_s)
+        except MeshUnreachable:
+            if self._is_starting:
+                await self._changed.wait()
+                if self._session is not None and self._session.is_open:
+                    return self._session
+            if self._error is not None and not is_takeover:
+                raise self._error from None
+            raise
+
+    @asynccontextmanager
+    async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:
+        try:
+            async with super().open(request, patience_s) as channel:
+                yield channel
+        except Lost:
+            if self._session is not None and self._session.is_open:
+                await asyncio.sleep(POLL_S)  # a stopping node has declined it, and would at once do so again
+            raise
+
+    # -- finding the node --------------------------------------------------------------------------------------------
+
+    @property
+    def _is_takeover(self) -> bool:
+        """Whether this connection has a node, or had one a moment ago."""
+        has_session = self._session is not None and self._lost_at == -inf
+        return has_session or self._loop.time() - self._lost_at < self._timeout_s
+
+    async def _connect(self) -> LinkSession | None:
+        try:
+            self._admission = await self._find_or_start()
+            self._folder.check(self._admission)
+            self._error = None
+            session = await super()._connect()
+            self._is_hopeless = False
+            return await self._attached(session) if session is not None else None
+        except MeshUnreachable as absent:
+            self._trouble = absent.why if self._error is None else self._trouble
+            self._is_hopeless = False
+        except Exception as error:  # noqa: BLE001 - the calls that wait raise it
+            self._error = error
+            self._failed_at = self._loop.time()
+            self._trouble = f"this process cannot take the data directory over: {error}"
+            self._is_hopeless = not self._is_takeover  # during a takeover, another process may succeed
+        finally:
+            self._is_starting = False
+        return None
+
+    async def _find_or_start(self) -> Admission:
+        try:
+            return await self._folder.find(self.env)
+        except MeshUnreachable:
+            if not self._may_start():
+                raise
+            self._error = None
+            self._is_starting = True
+            if not await self._folder.start(is_takeover=self._is_takeover):
+                self._is_starting = False
+                raise
+        return await self._folder.find(self.env)
+
+    def _may_start(self) -> bool:
+        """After a failed start, only a request causes another one."""
+        if self._error is None:
+            return True
+        is_due = not self._is_takeover or self._loop.time() - self._failed_at >= RESTART_S
+        return is_due and self._is_wanted.is_set()
+
+    async def _attached(self, session: LinkSession) -> LinkSession | None:
+        """Return ``session`` if it leads to the directory's node. Another node may have taken its port meanwhile."""
+        if self._admission.node_id in ("", str(session.link.peer)):
+            with suppress(Lost), closing(session.open(msgspec.msgpack.encode(Attach(self._is_takeover)))) as channel:
+                try:
+                    self.keeps_receipts = await channel.answer()
+                except NoSuchRequest:  # release 0.7 or earlier
+                    self.keeps_receipts = False
+                return session
+        session.close()
+        return None
+
+    async def _watch(self, session: LinkSession) -> bool:
+        lost_at = self._lost_at
+        self._lost_at = -inf
+        was_usable = await super()._watch(session)
+        self._lost_at = self._loop.time() if was_usable else lost_at
+        return was_usable
+
+    async def _pause(self, backoff: Backoff) -> None:
+        if self._is_hopeless:
+            await super()._pause(backoff)
+            return
+        with Upkeep():
+            await asyncio.sleep(POLL_S)
+            await wait_for_event(self._is_wanted, backoff.next_s())
+
+    # -- no other member will do -------------------------------------------------------------------------------------
+
+    def _addresses(self) -> list[str]:
+        return [*self._admission.addresses]
+
+    def _is_chosen(self, session: LinkSession) -> bool:
+        return True
+
+    def leave_if_silent(self, session: LinkSession) -> bool:
+        return False
+
+    async def _look_for_better(self, session: LinkSession) -> None:
+        pass

@@ -1,0 +1,79 @@
+"""The file locks by which the processes that share a data directory take turns. A lock ends with its process."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from mesh.transport.base import StorageFault
+from mesh.transport.runtime.process_forks import hold
+from mesh.transport.system import files
+from mesh.transport.system.private_files import make_private_folder
+
+HOST = "host.lock"  # testing it is cheaper than a start of a node, and never makes a plain ``Node`` fail
+EDIT = "edit.lock"
+NEXT_EDIT = "next-edit.lock"
+POLL_S = 0.001  # the system has no wait for a file lock with a time limit
+
+
+@contextmanager
+def hosting(directory: Path) -> Iterator[None]:
+    """Raises ``BlockingIOError`` at once if another process is the host, and ``StorageFault``."""
+    with _locked(directory / HOST, deadline=0.0):
+        yield
+
+
+class EditLock:
+    """Lets one thread at a time edit records, among all processes of a directory. Its edits may be nested."""
+
+    def __init__(self) -> None:
+        self._threads = threading.RLock()
+        self._is_open = False
+
+    @contextmanager
+    def held(self, directory: Path | None, timeout_s: float) -> Iterator[None]:
+        """Without ``directory``, it excludes only this process's threads. Raises ``TimeoutError``."""
+        deadline = time.monotonic() + timeout_s
+        with ExitStack() as held:
+            try:
+                if not self._threads.acquire(timeout=timeout_s):
+                    raise BlockingIOError
+                held.callback(self._threads.release)
+                if directory is not None and not self._is_open:
+                    # A waiting process holds the first lock, so one that edits in a loop cannot overtake it.
+                    with _locked(directory / NEXT_EDIT, deadline):
+                        held.enter_context(_locked(directory / EDIT, deadline))
+                    self._is_open = True
+                    held.callback(setattr, self, "_is_open", False)
+            except BlockingIOError:
+                raise TimeoutError(
+                    f"another edit has been open for {timeout_s:g} s, so this one did not begin. "
+                    "Keep the block of an edit short, and use save() for a dialog"
+                ) from None
+            yield
+
+
+@contextmanager
+def _locked(path: Path, deadline: float) -> Iterator[None]:
+    """Raises ``BlockingIOError`` if another holds the lock until ``deadline``."""
+    try:
+        make_private_folder(path.parent)
+        file = hold(path.open("ab"))
+    except OSError as refused:
+        raise StorageFault(f"the data directory {path.parent} cannot be used: {refused}") from refused
+    with file:
+        while True:
+            try:
+                files.lock(file)
+                break
+            except BlockingIOError:
+                if time.monotonic() >= deadline:
+                    raise
+            time.sleep(POLL_S)
+        try:
+            yield
+        finally:
+            files.unlock(file)

@@ -1,0 +1,234 @@
+"""Runs the node of ``Client(data=…, node=True)`` in the first process that needs it, which is called the host.
+
+The node runs in a thread, and not in a background process. That would be a daemon: it would outlive tests and upgrades,
+and a frozen program could not start it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
+from functools import partial
+from os import PathLike
+from pathlib import Path
+from typing import Any
+
+from mesh.base.errors import DataOfAnotherMesh
+from mesh.base.pinned_path import PinnedPath
+from mesh.base.secret_file import given_secret
+from mesh.base.simulated_process import SIMULATED
+from mesh.control import node_requests
+from mesh.control.client import folder_locks
+from mesh.control.client.background import PerProcess, SharedThread
+from mesh.control.client.errors import MeshUnreachable
+from mesh.control.client.failover import Memory
+from mesh.control.client.folder_connection import FolderConnection
+from mesh.control.client.local_node import Admission, ask_directory
+from mesh.control.socket_extension import ControlSocket
+from mesh.core.blocking import Blocking
+from mesh.core.known_addresses import Known
+from mesh.core.runtime import Runtime
+from mesh.node import Node
+from mesh.state.replica.logs.secret_change import without_secret
+from mesh.transport.base import Env, Storage, StorageInUse
+from mesh.transport.identity import Mesh
+from mesh.transport.mesh_keys import admission
+from mesh.transport.offload import offloaded
+from mesh.transport.runtime.process_forks import keep
+
+
+class _HostedNode(Node):
+    """A node that a client has started."""
+
+    is_takeover = False
+
+    def _mesh_without_invitation(self, storage: Storage, mesh: Mesh) -> Mesh:
+        # A notebook may inherit the directory at any moment, and must not then cut it off or open it to strangers.
+        if self._secret is None and without_secret(storage, mesh) is not None:
+            raise ValueError(
+                f"{self._data} belongs to a mesh with a secret, and no other process runs its node: "
+                "give this client secret_file=…, or start the app first. Nothing was changed"
+            )
+        return mesh
+
+    async def _wait_for_comparison(self, runtime: Runtime, known: Known) -> None:
+        # The wait protects a directory that was restored, which the previous host has ruled out.
+        if not self.is_takeover:
+            await super()._wait_for_comparison(runtime, known)
+
+
+class _Host:
+    """The node that this process may run for one directory. Its coroutines run on the thread of ``_Hosts``."""
+
+    def __init__(self) -> None:
+        self.clients = 0  # the node stops when the last one leaves
+        self.connections: weakref.WeakSet[FolderConnection] = weakref.WeakSet()
+        self.has_ended = False  # with the program
+        self.edits = folder_locks.EditLock()
+        self._turn = asyncio.Lock()  # for one start or stop at a time
+        self._node: Node | None = None
+        self._running = AsyncExitStack()
+
+    async def admission(self) -> Admission | None:
+        """Return how to connect to the node, or None if this process does not run it."""
+        async with self._turn:
+            if self._node is None:
+                return None
+            if self._node._context is None:  # the program has stopped it through ``Node.running``
+                await self._stop()
+                return None
+            return Admission.of(await node_requests.Admission().answer(self._node))
+
+    async def start(self, node: Node, lock: AbstractContextManager[object]) -> bool:
+        async with self._turn, AsyncExitStack() as running:
+            if self._node is not None:
+                return True
+            if self.has_ended or not self.clients:
+                return False
+            try:
+                running.enter_context(lock)
+                await running.enter_async_context(node)
+            except (BlockingIOError, StorageInUse):
+                return False
+            self._node = node
+            self._running = running.pop_all()
+            return True
+
+    async def stop_if_unused(self) -> None:
+        async with self._turn:
+            if self.has_ended or not self.clients:
+                await self._stop()
+
+    async def _stop(self) -> None:
+        self._node = None
+        await self._running.aclose()
+
+
+class _Hosts(SharedThread):
+    """The hosts of this process, by directory. Their thread is not that of the clients, which runs validators."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._by_directory: dict[str, _Host] = {}
+        keep(self)
+
+    def host_of(self, directory: str) -> _Host:
+        with self.lock:
+            if directory not in self._by_directory:
+                self._by_directory[directory] = _Host()
+            return self._by_directory[directory]
+
+    def join(self, directory: str, joined: _Host | None) -> _Host:
+        """Count a client of ``directory``, unless it has ``joined`` its present host."""
+        self.get().farewell = self.end
+        host = self.host_of(directory)
+        with self.lock:
+            host.clients += host is not joined
+        return host
+
+    async def leave(self, host: _Host) -> None:
+        """Return when the node has stopped, if this was its last client."""
+        with self.lock:
+            host.clients -= 1
+        await asyncio.shield(self.get().call(host.stop_if_unused))
+
+    def end(self) -> None:
+        """Stop the nodes, and close all connections, which ends their live queries. A later call starts anew."""
+        with self.lock:
+            hosts = [*self._by_directory.values()]
+            self._by_directory.clear()
+        for host in hosts:
+            host.has_ended = True
+        for host in hosts:
+            self.get().run(host.stop_if_unused)
+            for connection in [*host.connections]:
+                connection.drop()
+
+
+_HOSTS = PerProcess(_Hosts)
+atexit.register(lambda: _HOSTS.get().end())  # for a node that another ``atexit`` function has needed
+
+
+class SharedFolder:
+    """One client's use of the directory ``data``. Raises what ``Node`` raises for wrong ``options``."""
+
+    def __init__(self, data: str | PathLike[str], options: Mapping[str, Any]) -> None:
+        # A takeover may come long after the program has changed its working directory, or consumed an iterator.
+        self._options: dict[str, Any] = {
+            name: [*value] if isinstance(value, Iterator) else value for name, value in options.items()
+        }
+        secret_file = self._options.pop("secret_file", None)
+        self._options["secret"] = given_secret(self._options.get("secret"), secret_file)
+        self._has_secret = _HostedNode(data=data, **self._options)._secret is not None
+        self._options["extensions"] = [*self._options.get("extensions", ()), ControlSocket]
+        given = Path(data).expanduser()
+        self._path: Callable[[], Path] = PinnedPath(given) if SIMULATED.get() is None else lambda: given
+        self._joined: tuple[_Hosts, _Host] | None = None
+
+    def __copy__(self) -> SharedFolder:
+        """Return the same directory for another client."""
+        other = object.__new__(SharedFolder)
+        vars(other).update(vars(self), _joined=None)
+        return other
+
+    def connect(self, timeout_s: float, memory: Memory) -> FolderConnection:
+        """Return a connection for the running loop. A node that it starts runs until ``leave`` or the program's end."""
+        connection = FolderConnection(self, timeout_s, memory)
+        hosts = _HOSTS.get()
+        host = hosts.join(self._key(), self._joined and self._joined[1])
+        host.connections.add(connection)
+        self._joined = hosts, host
+        return connection
+
+    async def leave(self) -> None:
+        joined = self._joined
+        self._joined = None
+        if joined is not None and joined[0] is _HOSTS.get():  # else it has joined before a fork
+            hosts, host = joined
+            await hosts.leave(host)
+
+    async def find(self, env: Env) -> Admission:
+        if self._joined is not None:
+            hosts, host = self._joined
+            if (own := await hosts.get().call(host.admission)) is not None:
+                return own
+        if SIMULATED.get() is not None:
+            raise MeshUnreachable(
+                f"another node uses the data directory {self._path()}. In the simulator, only the clients of one "
+                "process share a directory: give each process its own, or connect it with join=…"
+            )
+        return await offloaded(env, partial(ask_directory, self._path()))
+
+    async def start(self, *, is_takeover: bool) -> bool:
+        if self._joined is None:
+            return False
+        hosts, host = self._joined
+        thread = hosts.get()
+        node = _HostedNode(data=self._path(), **self._options)
+        node.is_takeover = is_takeover
+        node._blocking = Blocking(node, thread)  # for ``Node.running``
+        thread.grace_s = max(thread.grace_s, node._config.grace_s)
+        lock = folder_locks.hosting(self._path()) if SIMULATED.get() is None else nullcontext()
+        return await thread.call(partial(host.start, node, lock))
+
+    def check(self, running: Admission) -> None:
+        mesh = running.mesh
+        if self._options.get("mesh", mesh.name) != mesh.name:
+            raise DataOfAnotherMesh(str(self._path()), mesh.name, self._options["mesh"])
+        if self._has_secret and mesh.id == admission(mesh.name, secret=None, open=True).id:
+            raise ValueError(
+                f"the node of {self._path()} runs without a secret, and would share this client's writes with other "
+                "such nodes: stop the process that has no secret. Nothing was written"
+            )
+
+    def editing(self, timeout_s: float) -> AbstractContextManager[None]:
+        """Return a block that excludes the edits of all other threads and processes."""
+        directory = self._path() if SIMULATED.get() is None else None
+        return _HOSTS.get().host_of(self._key()).edits.held(directory, timeout_s)
+
+    def _key(self) -> str:
+        return os.path.realpath(self._path())

@@ -1,0 +1,1 @@
+"""Several processes share one data directory with ``Client(data=…, node=True)``."""

@@ -1,0 +1,100 @@
+"""Serves a blocking client's table from a bare ``Document``, so that the tests of tables can run on it.
+
+The client's code and the requests are the real ones, and all values and errors are encoded as on a link.
+"""
+
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from types import SimpleNamespace
+
+import msgspec
+
+from mesh.base.error_values import EXPECTED, from_value, to_value
+from mesh.control import requests
+from mesh.control.client.background import Background
+from mesh.control.client.connection import Connection
+from mesh.control.client.table import ClientTable, TableMemory
+from mesh.control.session import pack, unpack
+from mesh.core.blocking import Blocking, blocking_class
+
+
+def client_table(doc, key, model, *, index=(), strict=False, trash=None):
+    """A replacement for ``Document.table``."""
+    member = DocumentMember(doc)
+    table = ClientTable(lambda: member, TableMemory(), "main", key, model, index, strict, trash)
+    proxy = Blocking(table, Background(nothing))
+    proxy.__class__ = ComparedByContent
+    return proxy
+
+
+class ComparedByContent(blocking_class(ClientTable)):
+    """Removes the two differences at which most tests would stop, so that they reach their other assertions."""
+
+    __slots__ = ()
+
+    def __bool__(self):
+        return len(self) > 0
+
+    def __eq__(self, other):
+        return super().__eq__(dict(other.items()))
+
+    __hash__ = None
+
+
+async def nothing(*_):
+    pass
+
+
+class DocumentMember:
+    """Stands for a client's connection, its member, and the member's space."""
+
+    attempt = Connection.attempt
+    write_id = Connection.write_id
+    keeps_receipts = False
+    watches_begun = flush = _indexed = nothing
+
+    def __init__(self, doc):
+        self._doc = doc
+        self.transaction = doc.transaction
+        spaces = SimpleNamespace(receipts=None)
+        self._node = SimpleNamespace(
+            _has_space=lambda name: True,
+            _protect=lambda name: None,
+            _borrow=lambda name: nullcontext(self),
+            _running=lambda what: SimpleNamespace(guard=None, spaces=spaces),
+            _extension=lambda kind: kind(),
+        )
+
+    async def _ready_once(self, is_resumed):
+        pass
+
+    def _name_of(self, actor):
+        return actor
+
+    def _remember_model(self, key, model, index):
+        pass
+
+    def _received(self, request):
+        target = msgspec.structs.replace(request.table, after=None)
+        sent = msgspec.structs.replace(request, table=target)
+        return requests.decode(msgspec.msgpack.encode(sent), ())
+
+    async def ask(self, request):
+        with errors_as_sent():
+            return unpack(pack(await self._received(request).answer(self._node)))
+
+    async def stream(self, request):
+        with errors_as_sent():
+            async for item in self._received(request).items(self._node):
+                yield unpack(pack(item))
+
+    @asynccontextmanager
+    async def open(self, request):
+        yield SimpleNamespace(answer=lambda: self.ask(request))
+
+
+@contextmanager
+def errors_as_sent():
+    try:
+        yield
+    except EXPECTED as error:
+        raise from_value(unpack(pack(to_value(error)))) from None

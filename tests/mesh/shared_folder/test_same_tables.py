@@ -1,0 +1,102 @@
+"""The tests of a node's table also pass on a blocking client's, except for the differences that the manual lists."""
+
+import re
+from dataclasses import dataclass
+from importlib import import_module
+
+import pytest
+
+from gossamer import Client, InvalidValue
+from gossamer.crdt import Document
+from tests.crdt.test_table_trash import replicas  # noqa: F401 - a fixture of those tests
+from tests.mesh.shared_folder.document_member import client_table
+from tests.test_docs import ROOT
+
+MODULES = (
+    "table", "table_batches", "table_expiry", "table_forms", "table_merges", "table_queries", "table_round_trips",
+    "table_trash", "model_changes",
+)  # fmt: skip
+
+# The rows of the manual, each with a pattern for the cases that fail because of it.
+DIFFERENCES = {
+    "an empty table": None,
+    "`==` between two tables": None,
+    "transactions": None,
+    "what an `edit` excludes": None,
+    "a write that arrives during an `edit`": r"keep_their_identity\[(1|6|9|12|15|16)\]",
+    "a key that holds another type": "wrong_uses_are_refused",
+    "an integer beyond 64 bits, a lone surrogate": r"names_its_field.*(1180591|ud800)",
+    "an assignment to a record of an earlier model": r"(hide_is_refused|other_fields_too).*assign|fixes_added_fields",
+    "records that do not fit the model": "logged_once_for_each_cause|decodes_only_its_result",
+    "a validator that reads a table": None,
+    "a `watch`": None,
+}
+
+for module in MODULES:
+    for name, test in vars(import_module(f"tests.crdt.test_{module}")).items():
+        if name.startswith("test_"):
+            assert name not in globals()
+            globals()[name] = test
+
+
+@pytest.fixture(autouse=True)
+def on_a_client(request, monkeypatch):
+    monkeypatch.setattr(Document, "table", client_table)
+    for difference, cases in DIFFERENCES.items():
+        if cases and re.search(cases, request.node.name):
+            is_generated = hasattr(request.function, "hypothesis")  # its examples may miss the difference
+            request.applymarker(pytest.mark.xfail(reason=difference, strict=not is_generated))
+
+
+def test_the_manual_lists_these_differences():
+    page = (ROOT / "docs/guides/embedding.md").read_text(encoding="utf-8")
+    rows = page.split("| difference |")[1].split("\n\n")[0].splitlines()[2:]
+    assert [row.split(" | ")[0].removeprefix("| ") for row in rows] == [*DIFFERENCES]
+
+
+@dataclass
+class Note:
+    title: str
+    length: int = 0
+
+
+@dataclass
+class OldNote:
+    title: str
+
+
+@pytest.fixture
+def client(tmp_path):
+    with Client(data=tmp_path, node={"discovery": False, "listen": "127.0.0.1:0"}) as client:
+        yield client
+
+
+def test_an_empty_table_is_true_hashable_and_equal_only_to_itself_and_to_a_dict(client):
+    notes = client.table("notes", Note)
+    assert notes and len(notes) == 0
+    assert {notes: 1}[notes] == 1
+    assert notes == {} and notes == notes and notes != client.table("notes", Note)
+
+
+def test_iterators_and_functions_of_the_program_may_use_the_client(client):
+    old, notes, copies = client.table("notes", OldNote), client.table("notes", Note), client.table("copies", Note)
+    old.update({"a": OldNote("tea"), "b": OldNote("milk")})
+    assert notes.fill("length", lambda note: len(note.title) + len(old)) == 2
+    copies.update(notes)
+    copies.update((f"{id}2", notes[id]) for id in notes)
+    assert [note.length for note in copies.values()] == [5, 5, 6, 6]
+
+
+def test_a_validator_that_reads_a_table_gets_a_clear_error(client):
+    notes = client.table("notes", Note)
+
+    @dataclass
+    class Link:
+        to: str
+
+        def __post_init__(self):
+            assert self.to in notes
+
+    notes["a"] = Note("tea")
+    with pytest.raises(InvalidValue, match="validator"):
+        client.table("links", Link).add(Link("a"))
