@@ -24,6 +24,7 @@ from crdt.tables.outline import outline_of
 from gossamer import Node
 from mesh.control import requests
 from mesh.control.connection import Client
+from mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
@@ -459,3 +460,35 @@ async def test_an_import_undeletes_and_keeps_concurrent_edits(
         assert await load(content, "--id", "no", *words) == 0
         assert capsys.readouterr().out == summary
         assert dict(sales) == {"1": Sale("tea", Decimal(price), votes=1 if words else 0, note="hot")}
+
+
+@pytest.mark.parametrize("options", [{}, {"secret": "a secret for imports"}, {"mesh": "shop", "keeper": False}])
+async def test_an_import_into_a_stopped_directory_meets_no_node_and_replicates_later(options: dict[str, Any]) -> None:
+    async with Node("member", **LOCAL, **options) as member:
+        async with Node("desk", data="data", bootstrap=member.addresses, **LOCAL, **options) as desk:
+            await desk.space().ready()
+            desk.table("sales", Sale)["old"] = Sale("tea", Decimal(1))
+        settings = stored_settings()
+        assert await load(SAVED, "--id", "no", "--confirm", "one") == 3
+        assert await load(SAVED, "--id", "no") == 0
+        assert stored_settings() == settings and not Path("data/control.sock").exists()  # noqa: ASYNC240
+        assert not member.table("sales", Sale).keys() & SALES.keys()
+        assert "wrong-secret" not in str(member.explain())
+
+        async with Node(data="data", **LOCAL, **options):  # it finds the member by the stored address
+            await eventually(lambda: member.table("sales", Sale) == SALES | {"old": Sale("tea", Decimal(1))})
+
+
+def stored_settings() -> dict[tuple[str, bytes], bytes]:
+    with closing(SqliteStorage("data")) as storage:
+        rows = {(table, key): value for table in ("node", "known") for key, value in storage.scan(table, b"")}
+    del rows["node", b"incarnation"]
+    return rows
+
+
+async def test_an_import_creates_no_directory_and_opens_none_that_is_in_use(capsys: Capture) -> None:
+    assert await load(SAVED, "--id", "no") == 3
+    assert not any(Path("data").iterdir())  # noqa: ASYNC240
+    async with Node(data="data", **LOCAL):
+        assert await load(SAVED, "--id", "no") == 3
+    assert "has no control socket" in capsys.readouterr().err
