@@ -18,7 +18,7 @@ SAVED = Path(__file__).with_name("run.json")
 US = "gossamer"
 PACKAGED = (
     "discovery", "broadcast", "replication", "join", "messages", "agents", "letters", "tasks", "consensus",
-    "crdt rates states", "tables", "tables --large", "sql", "embedded registers", "sim",
+    "crdt rates states", "tables", "tables --large", "sql", "shared_folder", "embedded registers", "sim",
     "size --plots docs/reference/plots", "idle",
 )  # fmt: skip
 BENCHES = (*(f"gossamer.bench.{bench}" for bench in PACKAGED), "bench.cluster")

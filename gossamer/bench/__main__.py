@@ -45,6 +45,7 @@ BENCHES = {
     "crdt": "values without a network, beside Yjs (pycrdt) and Loro",
     "tables": "single records among 100,000; loads, scans and joins, beside SQLite and Loro",
     "sql": "joins and groups over 100,000 records, beside SQLite",
+    "shared_folder": "four processes on one directory, beside SQLite, and the pause at a takeover",
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "many": "100 real nodes that start together, beside another installation of gossamer",
     "sim": "the simulator's speed, beside a heap and the stock loop",
