@@ -213,7 +213,12 @@ def test_a_document_is_uploaded_followed_and_approved(site: Site, server: str) -
 def save_code_of_the_page(folder: Path, page: str = "docs/guides/web-apps.md") -> None:
     for kind, text in blocks(page):
         if kind == "python":
-            (folder / text.split("\n")[0].removeprefix("# ")).write_text(text, encoding="utf-8")
+            (folder / text.split("\n")[0].removeprefix("# ")).write_text(on_loopback(text), encoding="utf-8")
+
+
+def on_loopback(code: str, **options: str) -> str:
+    """Keep the nodes that clients in ``code`` start away from the network."""
+    return code.replace("node=True", f"node={ {'discovery': False, 'listen': '127.0.0.1:0', **options} }")
 
 
 def test_the_fastapi_code_of_the_page(site: Site, tmp_path: Path) -> None:

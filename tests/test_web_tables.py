@@ -21,19 +21,23 @@ from urllib.parse import urlencode
 
 import pytest
 
+from gossamer import Client
+from mesh.control.connection import Client as Control
+from mesh.control.errors import ControlError
 from tests.lan.lan import eventually
 from tests.test_docs import blocks
-from tests.test_web_apps import ROOT, Site, frozen, kill, read_until, save_code_of_the_page
+from tests.test_web_apps import ROOT, Site, frozen, kill, save_code_of_the_page
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
 Fields = dict[str, str]
 
 PAGE = "docs/guides/web-tables.md"
+SECRET = "a secret for the tests of a page"
 WORKERS = 4
 WRITERS = 8  # threads, so that each worker has writes under way
 HANGS_S = 240  # only what hangs takes that long
-NODE, UVICORN, GUNICORN = re.findall(r"^\$ ([^#\n]+)", blocks(PAGE)[0][1], re.M)
+_, UVICORN, GUNICORN = re.findall(r"^\$ ([^#\n]+)", blocks(PAGE)[0][1], re.M)
 WORKER_STARTED = re.compile(r"(?:Started server process \[|Booting worker with pid: )(\d+)\D")
 DJANGO_PROJECT = """
 import views
@@ -127,7 +131,7 @@ SERVERS = {
 
 
 class App:
-    """The files of the page in a folder, with its server and its node."""
+    """The files of the page in a folder, with its server."""
 
     def __init__(self, site: Site, folder: Path, server: str) -> None:
         self.site = site
@@ -135,19 +139,19 @@ class App:
         self.browser = browser(site)
         self.log = folder / "server.log"  # a pipe would fill up
         site.cwd = folder
-        site.variables["GOSSAMER_LISTEN"] = "127.0.0.1:0"
+        (folder / "mesh.secret").write_text(SECRET, encoding="utf-8")
         save_code_of_the_page(folder, PAGE)
         template = (ROOT / PAGE).read_text(encoding="utf-8").split("```html\n")[1].split("```")[0]
         (folder / "note.html").write_text(template, encoding="utf-8")
         (folder / "mysite").mkdir()
         (folder / "mysite/wsgi.py").write_text(DJANGO_PROJECT, encoding="utf-8")
         self.server = self.start_server()
-        self.node = self.start_node()
 
-    def start_node(self) -> subprocess.Popen[str]:
-        node = self.site.start(f"{NODE} --no-discovery --json")
-        read_until(node, '"ready"')
-        return node
+    def host(self) -> int | None:
+        """The id of the worker that runs the node now."""
+        with contextlib.suppress(ControlError), Control(self.site.cwd / "notes-data") as control:
+            return control.ask("status")["pid"]
+        return None
 
     def start_server(self) -> subprocess.Popen[str]:
         with socket.create_server(("127.0.0.1", 0)) as listener, self.log.open("w") as log:
@@ -216,6 +220,14 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
         yield App(Site(tmp_path, cleanup), tmp_path, request.param)
 
 
+@pytest.fixture
+def outside_host(tmp_path: Path) -> Iterator[None]:
+    """Runs the node in the test's process, so that any worker can be frozen."""
+    with Client(data=tmp_path / "notes-data", node={"discovery": False, "listen": "127.0.0.1:0"}, secret=SECRET):
+        yield
+
+
+@pytest.mark.usefixtures("outside_host")
 def test_a_thousand_reads_see_the_write_that_another_worker_has_just_made(app: App) -> None:
     browser, workers = app.browser, app.workers()
     pairs = itertools.cycle(itertools.permutations(workers, 2))
@@ -233,6 +245,7 @@ def test_a_thousand_reads_see_the_write_that_another_worker_has_just_made(app: A
     assert app.workers() == workers, "no other process has served"
 
 
+@pytest.mark.usefixtures("outside_host")
 def test_two_forms_on_one_record_keep_both_edits(app: App) -> None:
     browser, workers = app.browser, app.workers()
     id = browser.add({"title": "Tea", "text": "Green"})
@@ -251,23 +264,16 @@ def test_two_forms_on_one_record_keep_both_edits(app: App) -> None:
 
 
 def test_no_acknowledged_write_is_lost_when_any_process_is_killed(app: App) -> None:
-    workers, writers = app.workers(), Writers(app.browser)
-    with contextlib.ExitStack() as writing:
-        with served_by(workers[0], workers):
-            writing.enter_context(writers.running())
+    writers = Writers(app.browser)
+    with writers.running():
+        for _ in range(2):
             writers.wait_for_more()
-            os.kill(workers[0], signal.SIGKILL)
+            host, _ = eventually(app.host, within_s=HANGS_S)
+            os.kill(host, signal.SIGKILL)
         writers.wait_for_more()
-
-        kill(app.node)
-        app.node = app.start_node()
-        writers.wait_for_more()  # the workers connect again
-
         writers.is_stopping.set()  # the server's port is about to be free for other programs
-        kill(app.node)
         kill(app.server)
 
-    app.start_node()
     app.start_server()
     assert len(writers.allowed) >= 150
     assert [id for id, versions in writers.allowed.items() if app.browser.get(id) not in versions] == []

@@ -40,7 +40,7 @@ async def test_the_error_names_the_reloader(
 
 def test_the_manual_starts_one_node_for_all_requests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    (code,) = [text for _, text in blocks("docs/guides/web-apps.md") if text.startswith("# shared.py")]
+    (code,) = [text for _, text in blocks("docs/guides/embedding.md") if text.startswith("# shared.py")]
     module: dict[str, Any] = {}
     exec(code.replace('data="state"', 'data="state", listen="127.0.0.1:0", discovery=False'), module)
     node = module["node"]()
