@@ -122,20 +122,6 @@ class _Hosts(SharedThread):
                 self._by_directory[directory] = _Host()
             return self._by_directory[directory]
 
-    def join(self, directory: str, joined: _Host | None) -> _Host:
-        """Count a client of ``directory``, unless it has ``joined`` its present host."""
-        self.get().farewell = self.end
-        host = self.host_of(directory)
-        with self.lock:
-            host.clients += host is not joined
-        return host
-
-    async def leave(self, host: _Host) -> None:
-        """Return when the node has stopped, if this was its last client."""
-        with self.lock:
-            host.clients -= 1
-        await asyncio.shield(self.get().call(host.stop_if_unused))
-
     def end(self) -> None:
         """Stop the nodes, and close all connections, which ends their live queries. A later call starts anew."""
         with self.lock:
@@ -179,17 +165,25 @@ class SharedFolder:
         """Return a connection for the running loop. A node that it starts runs until ``leave`` or the program's end."""
         connection = FolderConnection(self, timeout_s, memory)
         hosts = _HOSTS.get()
-        host = hosts.join(self._key(), self._joined and self._joined[1])
-        host.connections.add(connection)
-        self._joined = hosts, host
+        hosts.get().farewell = hosts.end
+        host = hosts.host_of(self._key())
+        with hosts.lock:
+            if self._joined != (hosts, host):
+                self._joined = hosts, host
+                host.clients += 1
+            host.connections.add(connection)
         return connection
 
     async def leave(self) -> None:
-        joined = self._joined
-        self._joined = None
-        if joined is not None and joined[0] is _HOSTS.get():  # else it has joined before a fork
-            hosts, host = joined
-            await hosts.leave(host)
+        """If this was the last client of a node in this process, return when that has stopped."""
+        hosts = _HOSTS.get()
+        with hosts.lock:
+            if self._joined is None or self._joined[0] is not hosts:  # as after a fork
+                return
+            _, host = self._joined
+            self._joined = None
+            host.clients -= 1
+        await asyncio.shield(hosts.get().call(host.stop_if_unused))
 
     async def find(self, env: Env) -> Admission:
         if self._joined is not None:

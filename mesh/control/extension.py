@@ -40,7 +40,6 @@ class ClientsExtension(Extension):
         self._is_leaving = False
         self.is_attached = False  # a client with ``node=`` has connected since the start
         self.has_taken_over = False  # such a client has used the previous node of this data directory until it ended
-        self._has_written = False  # for a client
         self.agents: AgentListing | None = None
         self.lags: Lags
         self.log_positions: LogPositions  # only in a mesh with invitations
@@ -50,7 +49,6 @@ class ClientsExtension(Extension):
         self._is_leaving = False
         self.is_attached = False
         self.has_taken_over = False
-        self._has_written = False
         self.lags = Lags(context)
         context.accept_clients(self._accept)
         if context.rights.trust is not None:
@@ -75,14 +73,6 @@ class ClientsExtension(Extension):
 
             self._server = ClientServer(self._context, self._refused, lambda: self._is_leaving)
         self._server.accept(link)
-
-    def on_write(self) -> None:
-        self._has_written = True
-
-    @property
-    def has_data(self) -> bool:
-        """After a takeover, writes do not wait for the mesh. So the stop does, or a short command would keep them."""
-        return self.has_taken_over and self._has_written
 
     async def drain(self, grace_s: float) -> None:
         self._is_leaving = True

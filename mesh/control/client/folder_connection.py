@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from math import inf
 from typing import Protocol
 
@@ -145,14 +145,17 @@ class FolderConnection(Connection):
 
     async def _attached(self, session: LinkSession) -> LinkSession | None:
         """Return ``session`` if it leads to the directory's node. Another node may have taken its port meanwhile."""
-        if self._admission.node_id in ("", str(session.link.peer)):
-            with suppress(Lost), closing(session.open(msgspec.msgpack.encode(Attach(self._is_takeover)))) as channel:
+        with ExitStack() as unusable, suppress(Lost):
+            unusable.callback(session.close)
+            if self._admission.node_id in ("", str(session.link.peer)):
+                channel = session.open(msgspec.msgpack.encode(Attach(self._is_takeover)))
                 try:
                     self.keeps_receipts = await channel.answer()
                 except NoSuchRequest:  # release 0.7 or earlier
                     self.keeps_receipts = False
+                channel.close()
+                unusable.pop_all()
                 return session
-        session.close()
         return None
 
     async def _watch(self, session: LinkSession) -> bool:

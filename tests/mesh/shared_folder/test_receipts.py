@@ -31,9 +31,9 @@ class Entry:
 class App:
     """A member, and a client for which that is the node of its directory."""
 
-    def __init__(self, world, monkeypatch):
+    def __init__(self, world, monkeypatch, members=1):
         self.world = world
-        (self.member,) = start(world, 1, lambda agent: None)
+        self.member, *self.others = start(world, members, lambda agent: None)
         node = self.member.node
         admission = Admission(inside.runtime(node).mesh, node.addresses, str(node.id))
 
@@ -121,6 +121,24 @@ def is_done(future):
     return future.done()
 
 
+@pytest.mark.parametrize("size", [0, 70_000])
+def test_no_commit_has_a_write_without_its_receipt(world, monkeypatch, size):
+    app = App(world, monkeypatch)
+    app.run(app.entries.put("first", Entry("first")))
+    world.run_for(1)
+    storage = inside.runtime(app.member.node).storage
+    commit = storage.commit
+    commits = []
+
+    def noting_tables(puts, deletes=()):
+        commits.append({"receipt" if key.startswith(receipts.PREFIX) else table for table, key, _ in puts})
+        commit(puts, deletes)
+
+    monkeypatch.setattr(type(storage), "commit", staticmethod(noting_tables))
+    app.run(app.entries.add(Entry("large", text="x" * size)))
+    assert [{"receipt"} <= tables for tables in commits if records.FRAMES in tables] == [True]
+
+
 @pytest.mark.parametrize(("minutes", "is_answered"), [(9, True), (12, False)])
 def test_a_receipt_lasts_ten_minutes_and_a_later_retry_raises(world, monkeypatch, minutes, is_answered):
     app = App(world, monkeypatch)
@@ -166,3 +184,19 @@ def test_a_write_that_the_disk_has_refused_leaves_no_receipt(world, monkeypatch)
     world.reset_connections(app.member, app.host)
     world.run_until(write.done)
     assert list(app.member.node.table("entries", Entry)) == [write.result()]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_after_a_takeover_a_write_does_not_wait_for_the_mesh_but_the_stop_does(seed, monkeypatch):
+    with World(seed=seed) as world:
+        app = App(world, monkeypatch, members=2)
+        (other,) = app.others
+        app.run(app.entries.put("before", Entry("before")))
+        world.run_for(1)
+        with world.clog(app.member, other):
+            app.member.kill()
+            app.member.restart()
+            app.run(app.entries.put("after", Entry("after")))
+            assert app.member.node.join_state == "searching"
+        app.member.stop()
+        assert list(other.node.table("entries", Entry)) == ["after", "before"]
