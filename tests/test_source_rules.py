@@ -104,7 +104,7 @@ DOORS = (
     "mesh/extensions/folders/cli/commands.py",  # a command waits for a real node to restart
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "mesh/core/stopped_sql.py",  # a command reads a real directory, without a node
-    "mesh/extensions/dask/joblib_backend.py",  # names the type of joblib's futures, and starts no thread
+    "mesh/extensions/dask/joblib_backend.py",  # names the type of joblib's futures, and makes keys for a real Dask
     "transport/system/*", "transport/system_env/*",
     "transport/runtime/threads.py", "transport/network/host_names.py", "sim/*",
     "transport/runtime/switch_interval.py", "mesh/core/function_threads.py",
