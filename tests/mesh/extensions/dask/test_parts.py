@@ -57,7 +57,7 @@ def test_too_much_code_is_refused(tmp_path, monkeypatch):
 
 
 def test_the_network_with_most_members_is_chosen(monkeypatch):
-    monkeypatch.setattr(network, "_source_towards", lambda host: host.rpartition(".")[0] + ".1")
+    monkeypatch.setattr(network, "source_towards", lambda host: host.rpartition(".")[0] + ".1")
     docker = "172.17.0.1:17470"
     own = [docker, "[fd00::1]:17470", "10.8.0.1:17470", "10.0.0.1:17470"]
     members = [own, [docker, "10.8.0.2:1", "10.8.0.3:1", "10.8.0.4:1"], [docker, "10.0.0.2:1"], [docker, "10.0.0.3:1"]]
