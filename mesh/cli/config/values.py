@@ -90,6 +90,10 @@ def setting_value(key: str, default: Any, annotation: str, entry: ConfigEntry) -
     """The value for a field of a class of settings. Its unit is a word of its name."""
     if annotation.startswith("bool"):
         return truth_of(entry)
+    if annotation == "str":
+        if not isinstance(entry.value, str):
+            raise Misused(f"{entry.place} must be a single string", "write it in quotes")
+        return entry.value
     words = key.rpartition(".")[2].split("_")
     unit = next((word for word in words if word in ("bytes", "per", "s", "ms")), "")
     if isinstance(default, tuple):

@@ -5,6 +5,7 @@
     SOURCES  to the caller   streams the archive of the caller's modules.
     OUTPUT   to the caller   lines that the workers have printed.
     FLUSH    to the machine  the id of a cluster. Sends its output so far, and returns a ``Status``.
+    DESCRIBE to the machine  returns its ``Description``. Release 0.7 lacks it, and ignores the ``size`` of an order.
 
 The machine fetches the credentials with a request of its own, so that each side checks the role of the other.
 """
@@ -15,6 +16,7 @@ from importlib.metadata import PackageNotFoundError, version
 from msgspec import Struct
 
 from mesh.core.extension import Context
+from mesh.extensions.dask.budget import WorkerSize
 
 AGENT_TYPE = "gossamer.dask"
 
@@ -24,6 +26,11 @@ ADMIT = "mesh/dask-admit"
 SOURCES = "mesh/dask-sources"
 OUTPUT = "mesh/dask-output"
 FLUSH = "mesh/dask-flush"
+DESCRIBE = "mesh/dask-describe"
+
+_WITHOUT_DASK = "without distributed"
+DESCRIBE_S = 10.0  # the first answer waits for an import of Dask
+NO_MACHINE = "no machine offers Dask workers: start `gossamer run gossamer.dask --paired` on each"
 
 
 class Order(Struct, frozen=True):
@@ -34,6 +41,7 @@ class Order(Struct, frozen=True):
     host: str
     probe_port: int
     scheduler_port: int
+    size: WorkerSize = WorkerSize()
 
 
 class Credentials(Struct, frozen=True):
@@ -66,13 +74,51 @@ class Status(Struct, frozen=True):
     has_files: bool = False  # in that folder
 
 
+class ClusterShare(Struct, frozen=True):
+    """The workers that a machine runs for one cluster. It has none while they start."""
+
+    caller: str
+    workers: int = 0
+    threads_per_worker: int = 0
+    memory_limit_bytes: int = 0  # 0 for no limit
+
+
+class Description(Struct, frozen=True):
+    """What a machine offers to each cluster, and what it runs. None means unknown."""
+
+    versions: str = ""
+    python: str | None = None
+    dask: str | None = None
+    cores: int | None = None
+    memory_bytes: int | None = None
+    resources: dict[str, float] = {}
+    clusters: list[ClusterShare] = []
+    problem: str = ""  # why it can work for no cluster
+
+
+def python_version() -> str:
+    return f"{sys.version_info.major}.{sys.version_info.minor}"
+
+
+def dask_version() -> str | None:
+    try:
+        return version("distributed")
+    except PackageNotFoundError:
+        return None
+
+
 def installed_versions() -> str:
     """Describe what must be equal on all machines, since functions travel as bytecode and Dask's protocol changes."""
-    python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
-    try:
-        return f"{python} and distributed {version('distributed')}"
-    except PackageNotFoundError:
-        return f"{python} without distributed"
+    if dask := dask_version():
+        return f"Python {python_version()} and distributed {dask}"
+    return f"Python {python_version()} {_WITHOUT_DASK}"
+
+
+def explain_mismatch(of_machine: str, of_caller: str) -> str:
+    """Return why a machine cannot work for a caller, each given by its ``installed_versions``, or else ""."""
+    if of_caller.endswith(_WITHOUT_DASK):
+        return f"it has {of_machine}, and Dask is not installed here: pip install '.[dask]' in the gossamer checkout"
+    return "" if of_machine == of_caller else f"it has {of_machine}: install {of_caller} there"
 
 
 def require_closed_mesh(context: Context) -> None:

@@ -30,7 +30,7 @@ ALLOWED = {
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
         attach* watch-agents* routes* schedules* locks* kv-keys* largest-blobs* folder-list* task-batch
-        trust.statements* trust.cut trust.publish blob-confirm""",
+        dask-machines* trust.statements* trust.cut trust.publish blob-confirm""",
     "by its fields": """preview*
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal

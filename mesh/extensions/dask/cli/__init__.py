@@ -1,0 +1,1 @@
+"""The command ``gossamer dask``, and the settings of a machine."""

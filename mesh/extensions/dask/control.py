@@ -1,0 +1,72 @@
+"""The request of ``gossamer dask`` and of the live page."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from mesh.base.errors import MeshError, NoHandler
+from mesh.core.control_request import ControlQuery, Name
+from mesh.core.extension import Context
+from mesh.core.membership import Member
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.dask import protocol
+from mesh.extensions.dask.extension import DaskExtension
+from mesh.extensions.dask.labels import label_of, own_hosts
+from mesh.extensions.dask.network import ipv4_hosts
+from mesh.extensions.dask.protocol import Description
+
+
+class DaskMachines(ControlQuery, frozen=True, tag="dask-machines"):
+    """The machines that offer workers. ``versions`` are those of a would-be caller, by default this node's."""
+
+    is_new = True
+
+    versions: Name | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        context = DaskExtension.of(node).context
+        versions = self.versions or protocol.installed_versions()
+        agents = AgentsExtension.of(node).list(type=protocol.AGENT_TYPE)
+        agents.sort(key=lambda agent: (agent.node.name, str(agent.node.id)))
+        machines = [agent.node for agent in agents]
+        details = await asyncio.gather(*(_ask(context, machine, versions) for machine in machines))
+        rows = []
+        for agent, found in zip(agents, details, strict=True):
+            row = _identify(agent.node, machines) | found
+            if not agent.is_callable:
+                row |= {"state": "unusable", "problem": agent.problem or f"its agent is not ready, or {agent.state}"}
+            rows.append(row)
+        return rows
+
+
+def _identify(machine: Member, machines: list[Member]) -> dict[str, Any]:
+    hosts = own_hosts(machine, machines) or ipv4_hosts(machine.addresses)
+    return {
+        "id": str(machine.id),
+        "name": machine.name,
+        "label": label_of(machine, machines),
+        "address": hosts[0] if hosts else None,
+    }
+
+
+async def _ask(context: Context, machine: Member, versions: str) -> dict[str, Any]:
+    try:
+        answer = await context.request(machine.id, protocol.DESCRIBE, timeout=protocol.DESCRIBE_S)
+        found = msgspec.convert(answer, Description)
+    except NoHandler:
+        return _details(Description(), "unknown", "its gossamer is older than 0.8, and reports no details")
+    except (MeshError, msgspec.ValidationError) as error:
+        return _details(Description(), "unknown", f"it reports no details: {error}")
+    if problem := protocol.explain_mismatch(found.versions, versions) or found.problem:
+        return _details(found, "unusable", problem)
+    return _details(found, "working" if found.clusters else "idle", "")
+
+
+def _details(found: Description, state: str, problem: str) -> dict[str, Any]:
+    fields: dict[str, Any] = msgspec.to_builtins(found)
+    del fields["versions"]  # the text of ``python`` and ``dask``
+    return fields | {"state": state, "problem": problem}
