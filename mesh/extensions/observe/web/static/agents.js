@@ -1,6 +1,7 @@
 // The view Agents: what they offer, how busy they are, and a form to try a call or submit a task.
 
 import { Session, useAction, useLive } from "./api.js";
+import { DASK_AGENT } from "./dask.js";
 import { SchemaForm } from "./form.js";
 import { count, counted, duration, json, largest, names, percent, seconds, sum } from "./format.js";
 import {
@@ -65,13 +66,18 @@ const loadOf = (pool) =>
 const poolOf = (pools, offer) => offer.kind === "capability" && pools?.find((each) => each.capability === offer.name);
 
 function Agent({ agents, pools, callsOf }) {
-  const [{ name, namespace }] = agents;
+  const [{ name, namespace, type }] = agents;
   const ready = agents.filter(isReady).length;
   const problems = [...new Set(agents.map((each) => each.problem).filter(Boolean))];
   const address = ({ kind, name: offer, version }) => link("offer", { namespace, agent: name, kind, name: offer, version });
   const aside = html`${namespace !== "default" && html`<span class="tag">${namespace}</span>`}
     <bdi class="wide">${names(agents.map((each) => each.node.name).sort())}</bdi>
     <span class="badge ${ready === agents.length ? "good" : ready ? "warn" : "bad"}">${ready} of ${agents.length} ready</span>`;
+  if (type === DASK_AGENT) {
+    return html`<${Card} title=${name} aside=${aside}>
+      <div class="body"><a href=${link("dask")}>Show the cores and clusters of these machines</a></div>
+    <//>`;
+  }
   return html`<${Card} title=${name} aside=${aside}>
     ${problems.slice(0, 3).map((each) => html`<${Notice} tone="bad">${each}<//>`)}
     <${Table} rows=${offersOf(agents)} keyOf=${(offer) => offer.key} columns=${[

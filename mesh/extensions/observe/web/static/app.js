@@ -3,6 +3,7 @@
 import { Agents, Offer } from "./agents.js";
 import { Session, events, hasToken, setToken, useLive } from "./api.js";
 import { DeadLetters, Routes } from "./bridges.js";
+import { DASK_AGENT, Dask } from "./dask.js";
 import { Archived, History } from "./history.js";
 import { Locks } from "./locks.js";
 import { Mesh } from "./mesh.js";
@@ -34,6 +35,7 @@ const VIEWS = new Map([
   ["inbox", [Inbox, "inbox"]],
   ["agents", [Agents, "agents"]],
   ["offer", [Offer, "agents", "namespace", "agent", "kind", "name"]],
+  ["dask", [Dask, "dask"]],
   ["state", [Spaces, "state"]],
   ["space", [Space, "state", "name"]],
   ["tables", [Tables, "state", "space"]],
@@ -52,6 +54,7 @@ const SECTIONS = [
   ["inbox", "Inbox", "M4 13l2.5-8h11l2.5 8v6H4zM4 13h5l1 2.5h4l1-2.5h5"],
   ["schedules", "Schedules", "M4 6h16v14H4zM4 11h16M8 3v5M16 3v5"],
   ["agents", "Agents", "M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4"],
+  ["dask", "Dask", "M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z"],
   ["state", "State", "M5 6a7 3 0 1 0 14 0 7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"],
   ["locks", "Locks", "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3"],
   ["routes", "Routes", "M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4"],
@@ -90,6 +93,8 @@ function Frame({ session }) {
   const key = JSON.stringify([view, subject.map((each) => query[each])]);
   const isUnreached = !status.error && status.data?.join_state === "unreached";
   const routesDown = status.data?.adapters?.filter(({ kind, state }) => kind === "route" && state === "down").length;
+  const hasDask = useLive("agents", { type: DASK_AGENT }, 10_000).data?.length > 0;
+  const sections = SECTIONS.filter(([name]) => name !== "dask" || hasDask || section === "dask");
   const menu = useRef(null);
   useLayoutEffect(() => {
     // On a phone the menu is wider than the screen.
@@ -109,7 +114,7 @@ function Frame({ session }) {
         <span><b>gossamer</b><small><bdi>${status.data?.mesh}</bdi></small></span>
       </a>
       <nav aria-label="Views" ref=${menu}>
-        ${SECTIONS.map(
+        ${sections.map(
           ([name, title, icon]) => html`<a href=${link(name)} aria-current=${name === section ? "page" : null}>
             <svg viewBox="0 0 24 24" aria-hidden="true"><path d=${icon} /></svg>
             ${title}${name === "inbox" && html`<${InboxCount} />`}

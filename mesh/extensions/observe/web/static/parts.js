@@ -9,9 +9,9 @@ const VALUE_CHARS = 4000; // are shown of a value, until the reader asks for all
 const TONES = new Map(
   Object.entries({
     good: "alive completed active ok running",
-    busy: "processing initializing checkpointing open",
+    busy: "processing initializing checkpointing open working",
     warn: "suspect waiting_input waiting_auth retrying recovering timeout draining maintenance stopping not_ready held blocked",
-    bad: "crashed unreachable failed rejected disconnected full bad stopped",
+    bad: "crashed unreachable failed rejected disconnected full bad stopped unusable",
   }).flatMap(([tone, states]) => states.split(" ").map((state) => [state, tone])),
 );
 
