@@ -1,0 +1,62 @@
+"""Checks the parts of Dask that gossamer uses, and that Dask does not promise to keep.
+
+Dask's version has no upper bound. Without this check, a change there would show as a hang or as workers that close.
+Machines have the caller's version, so the caller checks for all.
+"""
+
+import inspect
+from dataclasses import fields, is_dataclass
+from pkgutil import resolve_name
+
+from mesh.base.version import own_version
+from mesh.extensions.dask.protocol import dask_version
+
+# Each with the parameters or the fields that are used.
+USED: dict[str, tuple[str, ...]] = {
+    # scheduler.py
+    "distributed.protocol.pickle:dumps": ("buffer_callback",),
+    "distributed.protocol.serialize:ToPickle": (),
+    "distributed.scheduler:Scheduler.send_all": ("client_msgs", "worker_msgs"),
+    "distributed.scheduler:Scheduler.worker_send": ("worker", "msg"),
+    "distributed.scheduler:Scheduler.listen": ("allow_offload",),
+    "distributed.scheduler:TaskState.run_spec": (),
+    # acquittal.py
+    "distributed.scheduler:Scheduler.get_events": (),
+    "distributed.scheduler:TaskState.suspicious": (),
+    # workers.py
+    "distributed.core:error_message": (),
+    "distributed.nanny:Nanny.instantiate": (),
+    "distributed.scheduler:Scheduler.handle_task_erred": ("key", "stimulus_id"),
+    "distributed.system:MEMORY_LIMIT": (),
+    "distributed.worker:error_message": (),
+    "distributed.worker:Worker.batched_send": (),
+    "distributed.worker:Worker.gather_dep": ("worker",),
+    "distributed.worker_state_machine:ComputeTaskEvent": ("key", "run_id", "run_spec", "stimulus_id"),
+    "distributed.worker_state_machine:GatherDepNetworkFailureEvent": (),
+    "distributed.worker_state_machine:TaskErredMsg": ("key", "run_id", "stimulus_id", "thread", "startstops"),
+    "distributed.worker_state_machine:TaskState": ("type",),
+}
+
+
+def check() -> None:
+    """Raise ``RuntimeError`` if one of them is missing."""
+    for target, names in USED.items():
+        try:
+            found = resolve_name(target)
+        except (ImportError, AttributeError):
+            raise RuntimeError(explain_missing(target)) from None
+        if missing := names and sorted(set(names) - _names_of(found)):
+            raise RuntimeError(explain_missing(f"{missing[0]!r} in {target}"))
+
+
+def explain_missing(what: str) -> str:
+    return (
+        f"gossamer {own_version()} does not work with distributed {dask_version()}, which lacks {what}: "
+        "upgrade gossamer, or install an older Dask on all machines"
+    )
+
+
+def _names_of(found: object) -> set[str]:
+    if is_dataclass(found):
+        return {field.name for field in fields(found)}
+    return set(inspect.signature(found).parameters) if callable(found) else set()
