@@ -6,11 +6,12 @@ import signal
 import subprocess
 import sys
 import textwrap
+import time
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
 
-from tests.lan.lan import NEVER_S, eventually
+from tests.lan.lan import NEVER_S
 
 # A user's script. It evaluates the expressions that a test sends, and prints each value as JSON.
 SCRIPT = """
@@ -25,6 +26,12 @@ def outcome(function, *arguments, **options):
         return function(*arguments, **options)
     except Exception as error:
         return f"{type(error).__name__}: {error}"
+
+def caught(function, *arguments):
+    try:
+        function(*arguments)
+    except Exception as error:
+        return error
 
 def run(function, *arguments, **options):
     return outcome(client.submit(function, *arguments, pure=False, **options).result)
@@ -65,8 +72,12 @@ PYTHON_DEFAULTS = {"PYTHONDONTWRITEBYTECODE": "", "PYTHONUNBUFFERED": ""}
 _numbers = count()
 
 
-def until(probe):
-    return eventually(probe, NEVER_S, step_s=0.2)[0]
+def until(probe, within_s=NEVER_S):
+    deadline = time.monotonic() + within_s
+    while not (found := probe()):
+        assert time.monotonic() < deadline, f"not within {within_s} s"
+        time.sleep(0.2)
+    return found
 
 
 def write_files(folder, files):
@@ -104,7 +115,7 @@ class Lab(ExitStack):
         self.desk, self.first, self.spare = lan.hosts
         self.secret = ("--secret-file", str(lan.secret_file))
 
-    def python(self, host, *arguments, cwd=None, cores=None, logs_stdout=False, **variables):
+    def python(self, host, *arguments, cwd=None, cores=None, logs_stdout=False, python=sys.executable, **variables):
         (host.data / "tmp").mkdir(parents=True, exist_ok=True)
         places = {"HOME": host.data, "XDG_STATE_HOME": host.data / "state", "TMPDIR": host.data / "tmp"}
         command = ["ip", "netns", "exec", host.space]
@@ -113,7 +124,7 @@ class Lab(ExitStack):
         log = host.data / f"{next(_numbers)}.log"
         with log.open("w") as file:
             process = Process(
-                [*command, sys.executable, *arguments],
+                [*command, python, *arguments],
                 cwd=cwd or host.data,
                 env={**os.environ, **PYTHON_DEFAULTS, **places, **variables},
                 stdin=subprocess.PIPE,
@@ -136,11 +147,11 @@ class Lab(ExitStack):
         node.wait_for_text("ready: ")
         return node
 
-    def caller(self, user, **options):
+    def caller(self, user, variables=None, **options):
         folder = self.desk.data / user
         package = {"settings/__init__.py": "", "settings/user.py": f"NAME = {user!r}"}
         write_files(folder, {"job.py": SCRIPT, "items.py": ITEMS, **package})
-        return self.python(self.desk, str(folder / "job.py"), json.dumps(options))
+        return self.python(self.desk, str(folder / "job.py"), json.dumps(options), **(variables or {}))
 
 
 def inside(host, *command):
@@ -162,9 +173,24 @@ def cut_power(host):
             os.kill(pid, signal.SIGKILL)
 
 
+def change_address(host, address, offline_s=0):
+    """As DHCP does on another network. ``address`` is None for a host that stays offline."""
+    inside(host, "ip", "-4", "addr", "flush", "dev", "eth0")
+    time.sleep(offline_s)
+    if address is not None:
+        host.address = address
+        host.lan.inside(host, f"addr add {address}/24 dev eth0", "route add default via 10.77.0.254 dev eth0")
+
+
 def block_dask_ports(host):
     chain = "chain input { type filter hook input priority 0; iif eth0 tcp dport 17500-17999 tcp flags == syn drop; }"
     inside(host, "nft", f"table inet firewall {{ {chain}; }}")
+
+
+def isolate(host, other):
+    """As an access point does that keeps its clients apart. ``open_dask_ports`` ends it."""
+    chain = f"chain input {{ type filter hook input priority 0; ip saddr {other.address} drop; }}"
+    inside(host, "nft", f"table inet isolation {{ {chain}; }}")
 
 
 def open_dask_ports(host):

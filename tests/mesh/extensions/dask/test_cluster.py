@@ -150,9 +150,10 @@ def test_workers_get_the_settings_of_the_caller_except_paths_and_tls(ann):
     assert setting("distributed.comm.tls.worker.key") == "None"
 
 
-@pytest.mark.parametrize("option", ["n_workers", "threads_per_worker", "memory_limit", "dashboard_address"])
+@pytest.mark.parametrize("option", ["n_workers", "resources", "dashboard_address"])
 def test_an_option_of_a_local_cluster_is_refused_with_the_remedy(ann, option):
-    assert re.match(f"TypeError: .*remove {option}.*for each core", ann.evaluate(f"outcome(MeshCluster, {option}=2)"))
+    remedy = f"TypeError: .*threads_per_worker, memory_limit.*remove {option}.*--set dask.cores_max"
+    assert re.match(remedy, ann.evaluate(f"outcome(MeshCluster, {option}=2)"))
 
 
 def test_scaling_is_refused_with_the_remedy(ann):
@@ -182,6 +183,54 @@ def test_the_example_of_the_manual_runs_in_a_jupyter_kernel(lab, tmp_path):
     assert jupyter.wait() == 0
     assert "328350" in printed
     assert "hello 49" in printed
+
+
+CELLS = """
+import json, sys
+from jupyter_client.manager import run_kernel
+
+with run_kernel(startup_timeout=120) as kernel:
+    for cell in sys.argv[1:]:
+        # The hook gets only the messages that the kernel has assigned to this cell.
+        texts = []
+        reply = kernel.execute_interactive(cell, output_hook=lambda sent: texts.append(sent["content"].get("text", "")))
+        assert reply["content"]["status"] == "ok", reply
+        print(json.dumps("".join(texts)))
+"""
+
+
+def test_a_notebook_shows_output_and_warnings_under_the_running_cell(lab, tmp_path):
+    if find_spec("ipykernel") is None:
+        pytest.skip("needs ipykernel")
+    start = "from gossamer.dask import MeshCluster\ncluster = MeshCluster()\nclient = cluster.get_client()"
+    # A close waits for the last output.
+    leave_file = "client.submit(lambda: [print('hello'), open('left', 'w').close()]).result()"
+    cells = [start, "first = cluster", start, f"{leave_file}\nclient.close()\ncluster.close()", "first.close()", start]
+    write_files(tmp_path, {"cells.py": CELLS})
+    before = cluster_folders(lab.first)
+    jupyter = lab.python(lab.desk, "cells.py", *cells, cwd=tmp_path)
+    printed = [*map(json.loads, jupyter.stdout)]
+    assert jupyter.wait() == 0
+    for file in (lab.first.data / "tmp").glob("*/left"):
+        lab.callback(shutil.rmtree, *{file.parent} - before)
+
+    def cells_with(text):
+        return [number for number, output in enumerate(printed) if text in output]
+
+    assert cells_with("[h1] hello") == cells_with("items have left files") == [3]
+    assert cells_with("an earlier MeshCluster is still open") == [2]
+
+
+def test_an_error_that_depends_on_the_machine_names_it_and_keeps_its_class_and_text(ann, lab):
+    (lab.desk.data / "only-here.csv").touch()
+    ann.evaluate("(error := client.submit(open, 'only-here.csv').exception())")
+    assert ann.evaluate("[type(error) is FileNotFoundError, str(error)]") == [
+        True,
+        "[Errno 2] No such file or directory: 'only-here.csv'",
+    ]
+    (note,) = ann.evaluate("error.__notes__")
+    assert re.match(rf"Raised on h1 \({lab.first.address}\).*shared storage", note)
+    assert ann.evaluate("hasattr(client.submit(int, 'x').exception(), '__notes__')") is False
 
 
 def test_a_swarm_runs_a_copy_of_the_scenario_on_other_machines(lab, tmp_path):
