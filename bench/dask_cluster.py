@@ -88,14 +88,19 @@ class Turn(ExitStack):
         eventually(none_is_left, within_s=30)
 
 
+def start_machines(turn: Turn, lan: Lan) -> None:
+    """Start a node on each host but the first, which is the caller's."""
+    for host in lan.hosts[1:]:
+        node = turn.python(host, f"-u -m gossamer run gossamer.dask {host.name} --secret-file mesh.secret")
+        assert node.stdout is not None
+        if not any(line.startswith("ready:") for line in node.stdout):
+            raise RuntimeError("a node did not start: see its output above")
+
+
 def on_the_mesh(lan: Lan) -> dict[str, float]:
-    desk, *machines = lan.hosts
+    desk = lan.hosts[0]
     with Turn(lan) as turn:
-        for host in machines:
-            node = turn.python(host, f"-u -m gossamer run gossamer.dask {host.name} --secret-file mesh.secret")
-            assert node.stdout is not None
-            if not any(line.startswith("ready:") for line in node.stdout):
-                raise RuntimeError("a node did not start: see its output above")
+        start_machines(turn, lan)
         before_s = turn.cpu_s()
         return turn.measure(turn.python(desk, CALLER.name), before_s)
 

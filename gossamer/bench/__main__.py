@@ -29,6 +29,7 @@ BENCHES = {
     "small_files": "CPU time of pushing and pulling 10,000 small files, beside rsync",
     "backups": "CPU time and memory of encrypted backups, beside plain ones",
     "dask_cluster": "CPU time of a MeshCluster, beside a Dask cluster that is started by hand",
+    "dask_joblib": "joblib loops with large arrays on a MeshCluster, beside an earlier release",
     "task_release": "short and three-step tasks, beside another installation of gossamer",
     "start_release": "time to a first write, and idle memory, beside another installation of gossamer",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
@@ -66,6 +67,7 @@ IN_CHECKOUT = (
     "bridges",
     "many",
     "dask_cluster",
+    "dask_joblib",
 )
 
 REFERENCES = {  # module: distribution
