@@ -20,15 +20,21 @@ MODULES = {
     "dask": "distributed",
     "django": "django",
     "gevent": "gevent",
+    "joblib": "joblib",
+    "jupyter": "ipykernel",
     "kafka": "confluent_kafka",
     "uvloop": "uvloop",
 }
+# A program with the word "lan" in its name moves into a network namespace of its own.
+TRY_NAMESPACE = "unshare --net ip link set lo up"
 
 
 def run_program(python, program, folder):
     for word in MODULES.keys() & program.stem.split("-"):
         if subprocess.run([python, "-c", f"import {MODULES[word]}"], capture_output=True, check=False).returncode:
             pytest.skip(f"{MODULES[word]} is not installed for {python}")
+    if "lan" in program.stem.split("-") and subprocess.run(TRY_NAMESPACE, shell=True, check=False).returncode:
+        pytest.skip("network namespaces need Linux, root and iproute2")
     # Many programs name these ports, and two may run at once.
     first, second = free_ports(2)
     text = program.read_text(encoding="utf-8").replace(":18001", f":{first}").replace(":18002", f":{second}")

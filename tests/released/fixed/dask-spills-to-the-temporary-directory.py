@@ -1,0 +1,48 @@
+"""A machine sets Dask's ``temporary-directory``.
+
+Right: its workers spill there, as the manual says."""
+
+import atexit
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from gossamer.dask import MeshCluster
+
+os.environ |= {"HOME": os.getcwd(), "XDG_STATE_HOME": os.path.abspath("state")}
+Path("mesh.secret").write_text(os.urandom(16).hex())
+processes = []
+
+
+def start_machine(folder, name="tower", prefix=(), **variables):
+    """It has one core, and so one worker."""
+    command = [*prefix, "taskset", "-c", str(min(os.sched_getaffinity(0))), sys.executable, "-m", "gossamer"]
+    command += ["run", "gossamer.dask", name, "--secret-file", "mesh.secret", "--data", folder]
+    log = Path(f"{folder}.log")
+    with log.open("w") as file:
+        processes.append(subprocess.Popen(command, env=os.environ | variables, stdout=file, stderr=file))
+    while "ready:" not in log.read_text():
+        assert processes[-1].poll() is None, log.read_text()
+        time.sleep(0.1)
+
+
+@atexit.register
+def stop_processes():
+    for process in processes:
+        process.kill()
+
+
+def finish(problem=None):
+    stop_processes()
+    if problem:
+        print(problem, file=sys.__stderr__, flush=True)
+    os._exit(1 if problem else 0)
+
+
+disk = Path("large-disk").resolve()
+start_machine("tower", DASK_TEMPORARY_DIRECTORY=str(disk))
+with MeshCluster(secret_file="mesh.secret") as cluster, cluster.get_client() as client:
+    [used] = client.run(lambda dask_worker: dask_worker.local_directory).values()
+finish(None if Path(used).is_relative_to(disk) else f"the worker spills to {used}")

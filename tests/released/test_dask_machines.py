@@ -1,0 +1,54 @@
+"""A Dask cluster with a machine or a caller of the previous release."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.lan.lan import lan_of
+from tests.mesh.extensions.dask.lab import Lab, change_address, processes_on
+
+pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.lan, pytest.mark.timeout(600)]
+
+VERSIONS = "import sys, distributed; print(sys.version_info[:2], distributed.__version__)"
+SIZES = "{w.name[:2]: [w.nthreads, w.memory_limit, w.resources] for w in cluster.scheduler.workers.values()}"
+
+
+@pytest.fixture
+def lab(previous_python, tmp_path):
+    found = [
+        subprocess.run([python, "-c", VERSIONS], capture_output=True, check=False).stdout
+        for python in (previous_python, sys.executable)
+    ]
+    if not found[0] or found[0] != found[1]:
+        pytest.skip("both releases need the same Python and Dask")
+    with lan_of(3, tmp_path) as lan, Lab(lan) as lab:
+        yield lab
+
+
+def test_an_old_machine_has_the_same_workers_and_follows_its_caller_but_takes_no_option(lab, previous_python):
+    cores = min(2, len(os.sched_getaffinity(0)))
+    old = lab.machine(lab.first, cores=cores, python=previous_python, PYTHONPATH="")
+    lab.machine(lab.spare, cores=cores)
+    secret_file = str(lab.lan.secret_file)
+
+    bob = lab.caller("bob", secret_file=secret_file, memory_limit="1GiB")
+    assert [*bob.evaluate(SIZES)] == ["h2"]
+    bob.wait_for_text("h1 is left out: its gossamer is older than 0.8")
+    assert processes_on(lab.first) == {old.pid}
+    bob.kill()
+
+    ann = lab.caller("ann", {"DASK_DISTRIBUTED__COMM__TIMEOUTS__TCP": "12s"}, secret_file=secret_file)
+    ann.evaluate(f"client.wait_for_workers({2 * cores})")
+    sizes = ann.evaluate(SIZES)
+    assert sizes["h1"] == sizes["h2"]
+
+    change_address(lab.desk, "10.77.0.99")
+    assert ann.evaluate(f"run(lambda: items.Path.home().name, workers=['{lab.first.address}'])") == "h1"
+
+
+def test_an_old_caller_gets_the_budget_of_a_new_machine(lab, previous_python):
+    lab.machine(lab.spare, *lab.secret, "--set", "dask.memory_bytes_max=1GiB", "--set", "dask.resources=GPU=1")
+    ann = lab.caller("ann", {"python": previous_python, "PYTHONPATH": ""}, secret_file=str(lab.lan.secret_file))
+    assert ann.evaluate(SIZES) == {"h2": [1, 1 << 30, {"GPU": 1}]}
