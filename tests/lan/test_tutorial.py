@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -65,7 +66,7 @@ def assert_prints_only(machine: Machine, command: str, *shown: str) -> None:
 def test_three_machines_make_thumbnails_through_a_reboot_and_tune_a_model(tmp_path: Path) -> None:
     for module in ("distributed", "bokeh", "PIL", "sklearn"):
         pytest.importorskip(module)
-    start, add, serve, shrink, run_shrink, tune, run_tune = (
+    start, add, serve, halve, listing, shrink, run_shrink, tune, run_tune, medians, run_medians = (
         text for _, text in blocks("docs/tutorials/lan-cluster.md")
     )
     install_observer(tmp_path, OBSERVER)
@@ -78,7 +79,13 @@ def test_three_machines_make_thumbnails_through_a_reboot_and_tune_a_model(tmp_pa
         add_worker(desk, attic, add)
         add_worker(desk, cellar, add)
         desk.type_block(serve)
-        for file in (shrink, tune, FETCH):
+        cellar.type_block(halve)
+        ((command, heading, *_),) = commands_of(listing)
+        eventually(lambda: desk.type(command).count(" idle ") == 3, within_s=60)
+        assert desk.type(command).split()[: len(heading.split())] == heading.split()
+        offers = {row["name"]: row["memory_bytes"] for row in json.loads(desk.type(f"{command} --json"))}
+        assert offers["cellar"] == min(offers["attic"], 8 << 30)
+        for file in (shrink, tune, medians, FETCH):
             desk.save(file)
         write_photos(desk.folder / "photos")
 
@@ -103,6 +110,11 @@ def test_three_machines_make_thumbnails_through_a_reboot_and_tune_a_model(tmp_pa
         (entry,) = commands_of(run_tune)
         assert_prints_only(desk, *entry)
         assert any((machine.folder / "got-a-model").exists() for machine in machines)
+
+        (entry,) = commands_of(run_medians)
+        assert_prints_only(desk, *entry)
+        after_reboot = {row["name"]: row["memory_bytes"] for row in json.loads(desk.type("gossamer dask --json"))}
+        assert after_reboot == offers
 
 
 def test_the_job_of_the_readme_prints_its_result_and_nothing_else(tmp_path: Path) -> None:
