@@ -42,7 +42,8 @@ def finish(problem=None):
 
 
 CELLS = [
-    "from gossamer.dask import MeshCluster\ncluster = MeshCluster(secret_file='mesh.secret')\nclient = cluster.get_client()",
+    "from gossamer.dask import MeshCluster\n"
+    "cluster = MeshCluster(secret_file='mesh.secret')\nclient = cluster.get_client()",
     "client.submit(print, 'hello').result()\nclient.close()\ncluster.close()",
 ]
 start_machine("tower")

@@ -59,9 +59,8 @@ def new_host(link, address):
     return prefix
 
 
-sh(
-    "ip link add br0 type bridge forward_delay 0 mcast_snooping 0; ip addr add 192.168.1.10/24 dev br0; ip link set br0 up"
-)
+sh("ip link add br0 type bridge forward_delay 0 mcast_snooping 0")
+sh("ip addr add 192.168.1.10/24 dev br0; ip link set br0 up")
 for name, address in [("attic", "192.168.1.20"), ("cellar", "192.168.1.30")]:
     host = new_host(name, f"{address}/24")
     sh(f"ip link set {name} master br0; ip link set {name} type bridge_slave isolated on")

@@ -40,7 +40,8 @@ def finish(problem=None):
 
 
 CELLS = [
-    "from gossamer.dask import MeshCluster\ncluster = MeshCluster(secret_file='mesh.secret')\nclient = cluster.get_client()"
+    "from gossamer.dask import MeshCluster\n"
+    "cluster = MeshCluster(secret_file='mesh.secret')\nclient = cluster.get_client()"
     "\nclient.submit(print, 'hello').result()\nclient.close()\ncluster.close()",
     "pass",
 ]
