@@ -37,8 +37,10 @@ class DaskMachines(ControlQuery, frozen=True, tag="dask-machines"):
         rows = []
         for agent, found in zip(agents, details, strict=True):
             row = _identify(agent.node, machines) | found
-            if not agent.is_callable:
-                row |= {"state": "unusable", "problem": agent.problem or f"its agent is not ready, or {agent.state}"}
+            if agent.state in ("draining", "maintenance"):
+                row |= {"state": "unusable", "problem": f"its state is {agent.state}: see `gossamer drain`"}
+            elif not agent.ready:
+                row |= {"state": "unusable", "problem": "it is not ready: see its log"}
             rows.append(row)
         return rows
 

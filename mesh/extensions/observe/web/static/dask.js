@@ -23,11 +23,11 @@ const clustersOf = ({ clusters }) =>
     : "–";
 
 const COLUMNS = [
-  ["Machine", ({ id, name }) => html`<a href=${link("mesh", { node: id })}><bdi>${name}</bdi></a>`, "first"],
+  ["Machine", ({ id, label }) => html`<a href=${link("mesh", { node: id })}><bdi>${label}</bdi></a>`, "first"],
   ["Address", ({ address }) => address ?? "–", "wide"],
   ["State", ({ state }) => html`<${Badge} state=${state} />`],
   ["Cores", ({ cores }) => count(cores), "number"],
-  ["Memory", ({ memory_bytes }) => memory(memory_bytes), "number"],
+  ["Memory", ({ memory_bytes }) => memory(memory_bytes), "wide number"],
   ["Resources", (machine) => html`<bdi>${resourcesOf(machine) || "–"}</bdi>`, "wide"],
   ["Python", ({ python }) => html`<bdi>${python ?? "–"}</bdi>`, "wide"],
   ["Dask", ({ dask }) => html`<bdi>${dask ?? "–"}</bdi>`, "wide"],
@@ -40,11 +40,12 @@ function Machines({ machines }) {
       <${Empty} title="No machine offers Dask workers">Start <code>gossamer run gossamer.dask --paired</code> on each.<//>
     <//>`;
   }
+  const usable = machines.filter(({ state }) => state !== "unusable");
   const workers = machines.flatMap(({ clusters }) => clusters.map((cluster) => cluster.workers));
   return html`<${Tiles} items=${[
       ["Machines", count(machines.length)],
-      ["Cores offered", count(sum(machines.map(({ cores }) => cores)))],
-      ["Memory offered", memory(sum(machines.map(({ memory_bytes }) => memory_bytes)))],
+      ["Usable cores", count(sum(usable.map(({ cores }) => cores)))],
+      ["Usable memory", memory(sum(usable.map(({ memory_bytes }) => memory_bytes)))],
       ["Workers running", count(sum(workers))],
     ]} />
     <${Card} id="dask-machines"><${LongTable} first=${100} columns=${COLUMNS} rows=${machines} keyOf=${({ id }) => id} /><//>
