@@ -79,7 +79,7 @@ def test_three_machines_make_thumbnails_through_a_reboot_and_tune_a_model(tmp_pa
         add_worker(desk, attic, add)
         add_worker(desk, cellar, add)
         desk.type_block(serve)
-        cellar.type_block(halve)
+        cellar.type_block(halve.replace("\\\n", ""))
         ((command, heading, *_),) = commands_of(listing)
         eventually(lambda: desk.type(command).count(" idle ") == 3, within_s=60)
         assert desk.type(command).split()[: len(heading.split())] == heading.split()
