@@ -92,6 +92,7 @@ class _Host:
             try:
                 running.enter_context(lock)
                 await running.enter_async_context(node)
+                running.push_async_callback(ControlSocket.of(node)._finish_commands)
             except (BlockingIOError, StorageInUse):
                 return False
             self._node = node

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, TypeVar, cast
 
 from mesh.control import data_directories
 from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
-from mesh.control.session import Channel, Kind
+from mesh.control.session import Channel, Kind, Session
 from mesh.control.socket_session import SocketSession
 
 DISCOVERY_POLLS = 10  # nodes that have just started need a moment to find each other
@@ -27,7 +28,12 @@ NO_ANSWER_REMEDY = (
     "try again, or stop its process with Ctrl-C or SIGTERM"
 )
 
+TAKEOVER_S = 2.0  # an idle process notices the end of its host much sooner
+TAKEOVER_POLL_S = 0.02
+
 END = object()  # marks the end of a stream
+
+T = TypeVar("T")
 
 
 class Client:
@@ -41,36 +47,50 @@ class Client:
         self.data: Path | None = data
         self._data = data
         self._timeout = timeout
-        self._streams: list[SocketSession] = []
+        self._streams: list[Session] = []
         # A node that is too busy to accept is running all the same.
-        with closing(SocketSession(data, timeout)) as probe, suppress(Unanswered):
+        with suppress(Unanswered):
+            self._probe()
+
+    def _probe(self) -> None:
+        with closing(SocketSession(self._data, self._timeout)) as probe:
             probe.connect()
+
+    def _send(self, do: str, fields: dict[str, Any], timeout: float) -> Channel:
+        """Send a request on a new connection. The caller closes the channel's session."""
+        with ExitStack() as unused:
+            session = unused.enter_context(closing(SocketSession(self._data, timeout)))
+            channel = _request(session, do, fields)
+            unused.pop_all()
+        return channel
 
     def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
         """Send a request, and wait up to ``wait`` seconds for its answer. Raises ``Refused`` and ``Unanswered``."""
-        with closing(SocketSession(self._data, wait)) as session:
-            return _run(_request(session, do, fields).answer())
+        channel = self._send(do, fields, wait)
+        with closing(channel.session):
+            return _run(channel.answer())
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
         """Request a stream at once. Its items have no time limit."""
-        session = SocketSession(self._data, self._timeout)
-        self._streams = [*(other for other in self._streams if other.is_open), session]
-        channel = _request(session, do, fields)
-        session.socket.settimeout(None)
+        channel = self._send(do, fields, self._timeout)
+        self._streams = [*(other for other in self._streams if other.is_open), channel.session]
+        _set_timeout(channel, None)
         return _items(channel)
 
     def upload(self, do: str, items: Iterable[Any], /, *, wait: float, **fields: Any) -> Any:
         """Like ``ask``, but stream ``items`` to the node after the request."""
-        with closing(SocketSession(self._data, self._timeout)) as session:
-            channel = _upload(session, do, fields, items)
-            session.socket.settimeout(wait)
+        channel = self._send(do, fields, self._timeout)
+        with closing(channel.session):
+            _upload(channel, items)
+            _set_timeout(channel, wait)
             return _run(channel.answer())
 
     def exchange(self, do: str, items: Iterable[Any], /, **fields: Any) -> Iterator[Any]:
         """Like ``upload``, for a request with several answers. They have no time limit."""
-        with closing(SocketSession(self._data, self._timeout)) as session:
-            channel = _upload(session, do, fields, items)
-            session.socket.settimeout(None)
+        channel = self._send(do, fields, self._timeout)
+        with closing(channel.session):
+            _upload(channel, items)
+            _set_timeout(channel, None)
             while (answer := _run(anext(channel, END))) is not END:
                 yield answer
 
@@ -104,6 +124,45 @@ class Client:
         self.close()
 
 
+class HostClient(Client):
+    """The client of a directory that processes share. If its host has just ended, it waits for the next one.
+
+    ``take_over`` tries to run the node in this process whenever none answers, and returns whether it does.
+    """
+
+    def __init__(self, data: Path, take_over: Callable[[], bool] | None = None) -> None:
+        self._take_over = take_over
+        super().__init__(data)
+
+    def _probe(self) -> None:
+        self._until_hosted(super()._probe, NoNode, gap_s=0.0)
+
+    def _send(self, do: str, fields: dict[str, Any], timeout: float) -> Channel:
+        # The connection is lost here only before the request was sent.
+        return self._until_hosted(partial(super()._send, do, fields, timeout), ConnectionLost, TAKEOVER_S)
+
+    def _until_hosted(self, connect: Callable[[], T], absence: type[ControlError], gap_s: float) -> T:
+        """Retry while a host starts or stops, and for ``gap_s`` although no process is the host."""
+        began = time.monotonic()
+        while True:
+            try:
+                return connect()
+            except absence:
+                waited_s = time.monotonic() - began
+                if waited_s >= ANSWER_WAIT_S:
+                    raise
+                if self._take_over is not None and self._take_over():
+                    continue
+                if waited_s >= gap_s and not data_directories.has_host(self._data):
+                    return connect()  # one may have started since the last try
+            time.sleep(TAKEOVER_POLL_S)
+
+
+def client_for(data: Path) -> Client:
+    """Connect to the node with this data directory. Raises ``NoNode``."""
+    return HostClient(data) if (data / data_directories.HOST_LOCK).exists() else Client(data)
+
+
 def _request(session: SocketSession, do: str, fields: dict[str, Any]) -> Channel:
     try:
         channel: Channel = _run(session.request(do, fields))
@@ -112,13 +171,15 @@ def _request(session: SocketSession, do: str, fields: dict[str, Any]) -> Channel
     return channel
 
 
-def _upload(session: SocketSession, do: str, fields: dict[str, Any], items: Iterable[Any]) -> Channel:
-    channel = _request(session, do, fields)
+def _set_timeout(channel: Channel, timeout: float | None) -> None:
+    cast("SocketSession", channel.session).socket.settimeout(timeout)
+
+
+def _upload(channel: Channel, items: Iterable[Any]) -> None:
     _run(anext(channel))  # the node is ready for them
     for item in items:
         _run(channel.send(item))
-    session.send(channel.number, Kind.END, None)
-    return channel
+    channel.session.send(channel.number, Kind.END, None)
 
 
 def _items(channel: Channel) -> Iterator[Any]:
@@ -194,7 +255,7 @@ def connect(
 def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
     if node is not None:
         try:
-            return Client(node)
+            return client_for(node)
         except NoNode:
             named = [each for each in running(mesh) if each["name"] == str(node)]
             if not named:

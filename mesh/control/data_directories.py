@@ -13,6 +13,7 @@ from mesh.transport.system.paths import follow_link, make_link, quote_reserved, 
 from mesh.transport.system.private_files import make_private_folder
 
 SOCKET = "control.sock"
+HOST_LOCK = "host.lock"  # held by the process that runs the node of a shared directory, also while that starts or stops
 PAIRED_MEMBERS = "paired"  # in the directory of the machine's node: the directories of members with ``--paired``
 _LINKS_MAX = 2  # from the folder of a crew to its first node, and from there to a spare folder
 _RUNNING = ".running"  # links to data directories elsewhere, so that a command finds their nodes too
@@ -78,6 +79,19 @@ def has_node_without_socket(data: Path) -> bool:
             from mesh.core.directory_copy import is_in_use
 
             return is_in_use(data)
+    return False
+
+
+def has_host(data: Path) -> bool:
+    """Whether a process is the host of this shared directory."""
+    from mesh.transport.system import files
+
+    try:
+        with (data / HOST_LOCK).open("rb") as file:
+            files.lock(file, shared=True)
+            files.unlock(file)
+    except OSError as refused:
+        return isinstance(refused, BlockingIOError)
     return False
 
 

@@ -49,6 +49,8 @@ TURN_S = 0.025  # guess: above the time of a commit, and two in a row stay far b
 class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
     """The export of a space: a stream of bytes. With ``progress`` there may be reports between them."""
 
+    delays_takeover = True
+
     repeatable = False  # the parts of two members do not fit together
 
     progress: bool = False
@@ -83,6 +85,8 @@ class ImportFile(ControlExchange, frozen=True, tag="import-file"):
 
     Answers with reports, with the ``losses`` before it writes, and with what it has ``restored``, once durable.
     """
+
+    delays_takeover = True
 
     delays_stop = True
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import shutil
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from mesh.base.pinned_path import file_identity
+from mesh.base.waits import wait_until
 from mesh.control.data_directories import SOCKET
 from mesh.control.link_session import changed
 from mesh.control.node_requests import Leave, Process
@@ -28,7 +31,12 @@ CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; fur
 DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read
 CHANNEL = 1  # a connection has one request at a time, so ``CLIENTS_MAX`` bounds the requests too
 ENVELOPE_BYTES = 16  # overhead that a message adds to its request
+SHORT_COMMAND_S = 1.0  # guess: a command that is connected for longer may be watching without end
+LONG_COMMAND_S = 600.0  # enough to import several million rows
+POLL_S = 0.01
 OUTDATED = "this command is too old for the node: use the gossamer that started the node"
+
+log = logging.getLogger("gossamer.node")
 
 
 class ControlServer:
@@ -59,6 +67,7 @@ class ControlServer:
         self._server: asyncio.Server | None = None  # None while the listener's connections only wait
         self._is_stopping = False
         self._sessions: dict[Session, asyncio.Task[Any]] = {}  # each with the task that reads its connection
+        self._file: tuple[int, int] | None = None  # the identity of the socket's file
         self._elsewhere: Path | None = None  # where the socket really is, when the data directory cannot hold it
 
     def listen(self) -> LocalListener:
@@ -73,6 +82,7 @@ class ControlServer:
             self._listener = LocalListener(self._elsewhere / SOCKET, CLIENTS_MAX)
             make_link(path, self._elsewhere / SOCKET)
         hold(self._listener.socket)
+        self._file = file_identity(path)
         return self._listener
 
     async def start(self) -> None:
@@ -81,16 +91,29 @@ class ControlServer:
         listener = self._listener or self.listen()
         self._server = await serve_locally(listener.socket, listener.token, self._accept, CLIENTS_MAX)
 
+    async def finish_commands(self) -> None:
+        """Wait for the commands that are connected, since the next host of a shared directory cannot continue them."""
+
+        def has_long_request() -> bool:
+            return any(request.delays_takeover for _, request in self._responder.running.values())
+
+        if not await wait_until(lambda: not self._sessions, POLL_S, SHORT_COMMAND_S) and has_long_request():
+            log.warning("this process ends once its node has answered a command, such as an import")
+            await wait_until(lambda: not has_long_request(), POLL_S, LONG_COMMAND_S)
+
     async def stop(self) -> None:
         """Answer no more, and remove the socket. Commands that asked the node to leave continue to wait."""
         if self._server is None or self._listener is None:
             return
         self._is_stopping = True
+        # The directory may have been deleted and created again, and then has the socket of another node.
+        is_replaced = file_identity(self._data / SOCKET) not in (None, self._file)
         self._listener.withdraw()
         self._server.close()
         running = self._responder.running.values()
         await self._end_sessions(but=[channel.session for channel, request in running if isinstance(request, Leave)])
-        remove(self._data / SOCKET)
+        if not is_replaced:
+            remove(self._data / SOCKET)
         if self._elsewhere is not None:
             shutil.rmtree(self._elsewhere, ignore_errors=True)  # a clean-up of /tmp may have removed it
         self._listener = None

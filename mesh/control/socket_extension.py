@@ -50,6 +50,12 @@ class ControlSocket(Extension):
             stop_observing()
             await server.stop()
 
+    async def _finish_commands(self) -> None:
+        """Answer the commands that are connected, and then no others. A host calls this before its node stops."""
+        if self._server is not None:
+            await self._server.finish_commands()
+            await self._server.stop()
+
     @property
     def is_idle(self) -> bool:
         return self._server is None

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from mesh.core.config import NodeConfig
 from mesh.core.known_addresses import Known, KnownAddresses
 from mesh.core.node import CoreNode
 from mesh.core.release import RELEASED
@@ -13,6 +14,8 @@ from mesh.core.runtime import Runtime
 from mesh.state.replica.logs.secret_change import KEY, META, NODE_NAME, MeshRecord
 from mesh.transport.base import Env, Records, Storage, StorageFault
 from mesh.transport.identity import KEY_BYTES, Mesh
+
+GRACE_S = 3600.0  # an import that has begun to write is finished even after Ctrl-C
 
 
 class _NoAddresses(KnownAddresses):
@@ -29,7 +32,7 @@ class OfflineNode(CoreNode):
     """Keeps the mesh, name and role that ``directory`` has stored. Without extensions, it runs no task or election."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(data=directory, discovery=False, listen="127.0.0.1:0")
+        super().__init__(data=directory, discovery=False, listen="127.0.0.1:0", config=NodeConfig(grace_s=GRACE_S))
         self._known_addresses = _NoAddresses()
 
     def _open_storage(self, env: Env) -> Storage:

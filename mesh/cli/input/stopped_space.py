@@ -1,4 +1,4 @@
-"""Opens the directory of a stopped node for a command. That uses no network, and reading changes no file."""
+"""Opens a space of a stopped node for a command that only reads. That changes no file, and uses no network."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import click
 
 from crdt.core.errors import CrdtError
 from mesh.base.errors import MeshError
-from mesh.control.connection import Client
 from mesh.control.data_directories import stopped_directory
 from mesh.control.errors import ControlError, NoNode
 from mesh.core.control_request import NotSo
@@ -54,28 +53,3 @@ def stopped_space(
             f"{directory} has damaged records, so this output may be incomplete",
             "prefer another copy: `gossamer import` deletes what an export lacks",
         )
-
-
-@contextmanager
-def offline_node(data: Path, mesh: str | None, absent: NoNode) -> Iterator[Client]:
-    """Run the node that ``data`` names for a command that writes. Raises ``absent`` unless that is a stopped one."""
-    from mesh.control.socket_extension import ControlSocket
-    from mesh.core import blocking
-    from mesh.core.directory_copy import is_data_directory
-    from mesh.core.offline_node import OfflineNode
-
-    directory = stopped_directory(data, mesh, absent)
-    if not is_data_directory(directory):
-        raise absent
-    node = OfflineNode(directory)
-    ControlSocket.of(node)
-    try:
-        running = blocking.begin(node)
-    except StorageInUse:
-        raise absent from None
-    except MeshError as failed:
-        raise ControlError(str(failed)) from None
-    try:
-        yield Client(directory)
-    finally:
-        blocking.end(running)

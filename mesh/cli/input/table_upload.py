@@ -61,10 +61,8 @@ def explaining_disk_errors(source: str) -> Iterator[None]:
 
 def look_up(client: Client, space: str, table: str, ids: list[str]) -> dict[str, Value]:
     """The stored records among ``ids``."""
-    assert client.data is not None
-    with Client(client.data) as own:  # a client keeps the connection of each stream until it is closed
-        parts = own.stream("table-look-up", space=space, table=table, ids=ids)
-        return dict(unpack(pair) for part in parts for pair in part)
+    parts = client.stream("table-look-up", space=space, table=table, ids=ids)
+    return dict(unpack(pair) for part in parts for pair in part)
 
 
 class TableUpload:

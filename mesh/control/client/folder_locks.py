@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from mesh.control.data_directories import HOST_LOCK
 from mesh.transport.base import StorageFault
 from mesh.transport.runtime.process_forks import hold
 from mesh.transport.system import files
 from mesh.transport.system.private_files import make_private_folder
 
-HOST = "host.lock"  # testing it is cheaper than a start of a node, and never makes a plain ``Node`` fail
 EDIT = "edit.lock"
 NEXT_EDIT = "next-edit.lock"
 POLL_S = 0.001  # the system has no wait for a file lock with a time limit
@@ -21,8 +21,11 @@ POLL_S = 0.001  # the system has no wait for a file lock with a time limit
 
 @contextmanager
 def hosting(directory: Path) -> Iterator[None]:
-    """Raises ``BlockingIOError`` at once if another process is the host, and ``StorageFault``."""
-    with _locked(directory / HOST, deadline=0.0):
+    """Raises ``BlockingIOError`` at once if another process is the host, and ``StorageFault``.
+
+    The node has a lock too. But trying this one is cheaper than a start, and never makes a plain ``Node`` fail.
+    """
+    with _locked(directory / HOST_LOCK, deadline=0.0):
         yield
 
 

@@ -35,7 +35,7 @@ class ComparedByContent(blocking_class(ClientTable)):
         return len(self) > 0
 
     def __eq__(self, other):
-        return super().__eq__(dict(other.items()))
+        return dict(self.items()) == dict(other.items())
 
     __hash__ = None
 

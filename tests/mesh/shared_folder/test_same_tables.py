@@ -20,7 +20,7 @@ MODULES = (
 # The rows of the manual, each with a pattern for the cases that fail because of it.
 DIFFERENCES = {
     "an empty table": None,
-    "`==` between two tables": None,
+    "`==`": None,
     "transactions": None,
     "what an `edit` excludes": None,
     "a write that arrives during an `edit`": r"keep_their_identity\[(1|6|9|12|15|16)\]",
@@ -76,6 +76,7 @@ def test_an_empty_table_is_true_hashable_and_equal_only_to_itself_and_to_a_dict(
     assert notes and len(notes) == 0
     assert {notes: 1}[notes] == 1
     assert notes == {} and notes == notes and notes != client.table("notes", Note)
+    assert Client("127.0.0.1:1").blocking().table("notes", Note) != {}  # without node=, it does not even connect
 
 
 def test_iterators_and_functions_of_the_program_may_use_the_client(client):

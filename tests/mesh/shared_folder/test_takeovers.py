@@ -251,6 +251,60 @@ def test_on_a_full_disk_a_process_takes_over_reads_and_frees_space_by_deletes(ap
             assert list(entries) == [id]
 
 
+IMPORT = "gossamer table import entries rows.csv --model ledger_app:Entry --data data --json"
+ROWS = 20_000
+
+
+def write_rows(app):
+    (app.folder / "rows.csv").write_text("label\n" + "imported\n" * ROWS)
+
+
+def test_commands_succeed_while_hosts_come_and_go(app):
+    write_rows(app)
+
+    def host_briefly():
+        while not app.is_ending.is_set():
+            with open_client(app.data):
+                app.is_ending.wait(0.1)
+
+    def run(command):
+        done = app.site.start(command)
+        output, _ = done.communicate()
+        assert done.returncode == 0, output
+        return output
+
+    with open_client(app.data) as client:
+        client.table("entries", Entry).add(Entry())
+    with app.running(host_briefly, 1), ThreadPoolExecutor(2) as pool:
+        list(pool.map(run, [IMPORT] * 2))
+    with ThreadPoolExecutor(2) as pool:  # and with each other as the only hosts
+        list(pool.map(run, [IMPORT] * 2))
+    with open_client(app.data) as client:
+        assert len(client.table("entries", Entry)) == 1 + 4 * ROWS
+
+
+def test_an_import_into_a_stopped_directory_finishes_after_ctrl_c(app):
+    write_rows(app)
+    with open_client(app.data):
+        pass
+    command = app.site.start(IMPORT)
+    eventually(app.host, HANGS_S)
+    with Control(app.data) as control:
+        eventually(lambda: "entries" in str(control.ask("keys", space="main")), HANGS_S)
+    command.send_signal(signal.SIGINT)
+    command.communicate()
+    with open_client(app.data) as client:
+        assert len(client.table("entries", Entry)) == ROWS
+
+
+def test_the_host_of_a_deleted_directory_leaves_the_socket_of_the_new_one(app):
+    with open_client(app.data):
+        shutil.rmtree(app.data)
+        app.site.start("gossamer up --data data --no-discovery --listen 127.0.0.1:0")
+        eventually(app.host, HANGS_S)
+    assert app.host()
+
+
 PROGRAMS = {
     "a child takes over from the parent that forked it": """
 app.write("parent")
