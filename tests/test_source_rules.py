@@ -100,7 +100,7 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
-    "mesh/control/connection.py",  # a command waits for real nodes to meet
+    "mesh/control/connection.py", "mesh/cli/input/takeovers.py",  # a command waits for real nodes
     "mesh/extensions/folders/cli/commands.py",  # a command waits for a real node to restart
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "mesh/core/stopped_sql.py",  # a command reads a real directory, without a node

@@ -11,8 +11,8 @@ from typing import Any, Self, TypeVar, cast
 
 from mesh.control import data_directories
 from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
-from mesh.control.session import Channel, Kind, Session
-from mesh.control.socket_session import SocketSession
+from mesh.control.session import Channel, Kind, Session, pack, unpack
+from mesh.control.socket_session import LENGTH, SocketSession, frame
 
 DISCOVERY_POLLS = 10  # nodes that have just started need a moment to find each other
 DISCOVERY_POLL_S = 0.1
@@ -30,6 +30,8 @@ NO_ANSWER_REMEDY = (
 
 TAKEOVER_S = 2.0  # an idle process notices the end of its host much sooner
 TAKEOVER_POLL_S = 0.02
+FINITE_STREAMS = ("sql", "table-export", "export")
+SPOOL_MEMORY_BYTES = 16 << 20  # a longer stream waits in a temporary file
 
 END = object()  # marks the end of a stream
 
@@ -134,6 +136,12 @@ class HostClient(Client):
         self._take_over = take_over
         super().__init__(data)
 
+    def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
+        """A stream that ends by itself is received whole first, so that no host waits for a slow reader."""
+        if do not in FINITE_STREAMS:
+            return super().stream(do, **fields)
+        return _spooled(self._send(do, fields, self._timeout))
+
     def _probe(self) -> None:
         self._until_hosted(super()._probe, NoNode, gap_s=0.0)
 
@@ -160,7 +168,7 @@ class HostClient(Client):
 
 def client_for(data: Path) -> Client:
     """Connect to the node with this data directory. Raises ``NoNode``."""
-    return HostClient(data) if (data / data_directories.HOST_LOCK).exists() else Client(data)
+    return HostClient(data) if data_directories.is_shared(data) else Client(data)
 
 
 def _request(session: SocketSession, do: str, fields: dict[str, Any]) -> Channel:
@@ -189,6 +197,20 @@ def _items(channel: Channel) -> Iterator[Any]:
     except ConnectionLost:
         raise ControlError("the node was stopped", "start it again") from None
     channel.session.close()  # a command may request one stream after another, for days
+
+
+def _spooled(channel: Channel) -> Iterator[Any]:
+    """Raises ``ConnectionLost`` only before the first item."""
+    from tempfile import SpooledTemporaryFile
+
+    _set_timeout(channel, None)
+    with SpooledTemporaryFile(SPOOL_MEMORY_BYTES) as spool:
+        with closing(channel.session):
+            while (item := _run(anext(channel, END))) is not END:
+                spool.write(frame(pack(item)))
+        spool.seek(0)
+        while length := spool.read(LENGTH.size):
+            yield unpack(spool.read(*LENGTH.unpack(length)))
 
 
 def _run(work: Awaitable[Any]) -> Any:

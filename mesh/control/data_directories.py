@@ -82,6 +82,11 @@ def has_node_without_socket(data: Path) -> bool:
     return False
 
 
+def is_shared(data: Path) -> bool:
+    """Whether processes have taken turns as the host of this directory."""
+    return os.path.lexists(data / HOST_LOCK)
+
+
 def has_host(data: Path) -> bool:
     """Whether a process is the host of this shared directory."""
     from mesh.transport.system import files

@@ -16,6 +16,7 @@ from click.core import ParameterSource
 from mesh.base.escaping import escape
 from mesh.cli.commands.state import WriteOptions, confirmation_of, level_of
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
+from mesh.cli.input.takeovers import across_takeovers
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
 from mesh.cli.output.values import ascii_json
@@ -31,6 +32,7 @@ KEYS_SHOWN = 20
 @command()
 @space_option
 @node_options
+@across_takeovers
 def export(space: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Print a space with its types, as JSON for `import`.
 

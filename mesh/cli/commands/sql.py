@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.input.options import add_join_options, client_of, command, node_options, space_option
+from mesh.cli.input.takeovers import across_takeovers
 from mesh.cli.output.printer import complain
 from mesh.control.errors import NoNode
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV.")
 @space_option
 @node_options
+@across_takeovers
 def sql(
     statement: str,
     models: tuple[str, ...],

@@ -10,8 +10,8 @@ import click
 
 from crdt.core.errors import CrdtError
 from mesh.base.errors import MeshError
-from mesh.control.data_directories import stopped_directory
-from mesh.control.errors import ControlError, NoNode
+from mesh.control.data_directories import has_host, stopped_directory
+from mesh.control.errors import ConnectionLost, ControlError, NoNode
 from mesh.core.control_request import NotSo
 from mesh.core.stopped_node import StoredSpace, read_space
 from mesh.transport.base import StorageInUse
@@ -40,6 +40,8 @@ def stopped_space(
             raise NoNode(f"{directory} is not a data directory", "give --data the folder that has state.db")
         yield stored
     except StorageInUse:
+        if has_host(directory):
+            raise ConnectionLost(f"a node has just started in {directory}", "try again") from None
         raise in_use from None
     except (MeshError, CrdtError, NotSo) as failed:
         raise ControlError(str(failed)) from None

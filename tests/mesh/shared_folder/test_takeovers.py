@@ -22,7 +22,7 @@ from mesh.control.errors import ControlError
 from tests.lan.lan import eventually, free_ports
 from tests.lan.test_kills import small_disk  # noqa: F401 - a fixture
 from tests.mesh.shared_folder.ledger_app import SECRET, Entry, open_client
-from tests.test_web_apps import ROOT, Site, frozen, kill
+from tests.test_web_apps import ROOT, Site, frozen, kill, read_until
 
 ENDS = int(os.environ.get("GOSSAMER_KILLS", "4"))  # of the host, in each test
 HANGS_S = 240
@@ -281,6 +281,38 @@ def test_commands_succeed_while_hosts_come_and_go(app):
         list(pool.map(run, [IMPORT] * 2))
     with open_client(app.data) as client:
         assert len(client.table("entries", Entry)) == 1 + 4 * ROWS
+
+
+def test_commands_that_read_outlast_hosts_that_end_or_are_killed(app):
+    with open_client(app.data) as client:
+        client.table("entries", Entry).update({str(id): Entry("stored") for id in range(3000)})
+    commands = ["table export entries", "export", "sql SELECT(label)FROM(entries) --csv"] * 4
+
+    def host_briefly():
+        program = "import os, ledger_app as app; app.client.blocking().start(); os._exit(0) if {} else None"
+        for is_killed in itertools.takewhile(lambda _: not app.is_ending.is_set(), itertools.cycle([True, False])):
+            subprocess.run([sys.executable, "-c", program.format(is_killed)], cwd=app.folder, check=True)
+            with open_client(app.data):
+                app.is_ending.wait(0.05)
+
+    with app.running(host_briefly, 2):
+        for command in commands:
+            output, _ = (done := app.site.start(f"gossamer {command} --data data")).communicate()
+            assert (done.returncode, output.count("stored")) == (0, 3000), output[-500:]
+
+
+def test_a_host_ends_although_the_reader_of_an_export_pauses_and_a_watching_query_continues(app):
+    with contextlib.ExitStack() as first:
+        entries = first.enter_context(open_client(app.data)).table("entries", Entry)
+        entries.update({str(id): Entry(os.urandom(500).hex()) for id in range(5000)})
+        export = app.site.start("gossamer table export entries --data data")
+        watch = app.site.start("gossamer sql SELECT(count(*))FROM(entries) --watch --json --data data")
+        export.stdout.readline()
+        read_until(watch, "5000")
+    with open_client(app.data) as client:
+        assert len(export.stdout.readlines()) == 5000
+        client.table("entries", Entry).add(Entry())
+        read_until(watch, "5001")
 
 
 def test_an_import_into_a_stopped_directory_finishes_after_ctrl_c(app):
