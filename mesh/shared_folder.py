@@ -39,6 +39,7 @@ from mesh.transport.identity import Mesh
 from mesh.transport.mesh_keys import admission
 from mesh.transport.offload import offloaded
 from mesh.transport.runtime.process_forks import keep
+from mesh.transport.system.program_end import is_exit_delayed
 
 
 class _HostedNode(Node):
@@ -124,7 +125,7 @@ class _Hosts(SharedThread):
             return self._by_directory[directory]
 
     def end(self) -> None:
-        """Stop the nodes, and close all connections, which ends their live queries. A later call starts anew."""
+        """Stop the nodes. No connection takes a directory over from now on, but a later call opens a new one."""
         with self.lock:
             hosts = [*self._by_directory.values()]
             self._by_directory.clear()
@@ -133,7 +134,10 @@ class _Hosts(SharedThread):
         for host in hosts:
             self.get().run(host.stop_if_unused)
             for connection in [*host.connections]:
-                connection.drop()
+                connection.takes_calls = False
+                # Closing ends live queries. But it would make the calls of daemon threads raise, which end anyway.
+                if is_exit_delayed():
+                    connection.drop()
 
 
 _HOSTS = PerProcess(_Hosts)

@@ -51,6 +51,11 @@ def is_abandoned() -> bool:
     return _grace_is_over.is_set() and _delays_exit(threading.current_thread())
 
 
+def is_exit_delayed() -> bool:
+    """Whether a thread of the program runs for which its exit has to wait."""
+    return any(_delays_exit(thread) for thread in threading.enumerate())
+
+
 def _was_interrupted() -> bool:
     """Whether Ctrl-C has ended the main thread.
 

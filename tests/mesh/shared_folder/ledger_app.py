@@ -2,14 +2,13 @@
 
 import os
 import sys
-import threading
 import traceback
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
-from gossamer import Client, Closed, Counter
+from gossamer import Client, Counter
 
 SECRET = "a secret for the tests of shared folders"
 
@@ -33,9 +32,7 @@ client = open_client(bootstrap=os.environ.get("MEMBER", ()))
 def noting_errors():
     try:
         yield
-    except Exception as error:
-        if isinstance(error, Closed) and not threading.main_thread().is_alive():
-            raise  # this process is the one that ends
+    except Exception:
         with Path("errors.txt").open("a") as errors:
             errors.write(traceback.format_exc())
         raise

@@ -359,6 +359,11 @@ for is_daemon in (True, False):
     rows = app.client.blocking().live("SELECT count(*) FROM entries")
     threading.Thread(target=list, args=[rows], daemon=is_daemon).start()
 """,
+    "a daemon thread follows a query at the exit": """
+app.write("one"), app.write("two"), app.write("three")
+rows = app.client.blocking().live("SELECT count(*) FROM entries")
+threading.Thread(target=list, args=[rows], daemon=True).start()
+""",
     "processes of a pool": """
 app.client.blocking().start()
 with multiprocessing.get_context("fork").Pool(3) as pool:
