@@ -215,3 +215,10 @@ def test_an_offline_laptop_keeps_its_own_cores_and_finds_the_others_again(lab):
     ann.evaluate(f"(data := client.submit(abs, -4, workers={on(lab.desk)}))")
     assert ann.evaluate(f"run(items.square, data, workers={on(lab.first)})") == 16
     assert "allow incoming" not in ann.said()
+
+
+def test_a_worker_that_exceeds_its_memory_says_so(lab):
+    lab.machine(lab.first, cores=1)
+    ann = caller_of(lab, "ann", memory_limit="400MB")
+    ann.evaluate("(held := client.submit(lambda: len([b'x' * 450_000_000, __import__('time').sleep(5)]))).key")
+    ann.wait_for_text("memory budget. Restarting... Use smaller items, or a larger MeshCluster(memory_limit=...)")
