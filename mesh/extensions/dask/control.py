@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import MeshError, NoHandler
+from mesh.base.errors import AnswerLost, MeshError, NoHandler, NotReached, RequestTimeout
 from mesh.core.control_request import ControlQuery, Name
 from mesh.core.extension import Context
 from mesh.core.membership import Member
@@ -61,6 +61,8 @@ async def _ask(context: Context, machine: Member, versions: str) -> dict[str, An
         found = msgspec.convert(answer, Description)
     except NoHandler:
         return _details(Description(), "unknown", "its gossamer is older than 0.8, and reports no details")
+    except (AnswerLost, NotReached, RequestTimeout):
+        return _details(Description(), "unknown", "it does not answer: check that it is awake and on this network")
     except (MeshError, msgspec.ValidationError) as error:
         return _details(Description(), "unknown", f"it reports no details: {error}")
     if problem := protocol.explain_mismatch(found.versions, versions) or found.problem:

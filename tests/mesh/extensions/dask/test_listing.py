@@ -54,7 +54,9 @@ def test_the_list_marks_machines_that_are_unusable_old_or_silent(measurements):
         assert len(measurements) == 1
 
         with world.partition([desk], [laptop, old]):
-            assert rows()[laptop.name]["state"] == "unknown"
+            silent = rows()[laptop.name]
+        assert silent["state"] == "unknown"
+        assert silent["problem"].startswith("it does not answer: check")
 
 
 @pytest.mark.slow
