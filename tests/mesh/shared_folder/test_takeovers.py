@@ -27,7 +27,8 @@ from tests.test_web_apps import ROOT, Site, frozen, kill, read_until
 ENDS = int(os.environ.get("GOSSAMER_KILLS", "4"))  # of the host, in each test
 HANGS_S = 240
 SERVERS = {
-    "uvicorn": "uvicorn --factory ledger_app:fastapi_app --workers 4 --port {port} --timeout-worker-healthcheck 300",
+    # If a worker is killed during its health check, uvicorn replaces none until that timeout.
+    "uvicorn": "uvicorn --factory ledger_app:fastapi_app --workers 4 --port {port} --timeout-worker-healthcheck 20",
     "gunicorn": "gunicorn ledger_app:flask_app() --workers 4 --preload --max-requests 60 --max-requests-jitter 30 "
     "--bind 127.0.0.1:{port} --timeout 300",
     "flask": "flask --app ledger_app:flask_app run --reload --port {port} --exclude-patterns " + f"{ROOT}*",
