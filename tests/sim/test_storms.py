@@ -1,0 +1,166 @@
+"""Storms keep the rules of every plan, and their finds shrink and replay. Without the option, no plan changes."""
+
+import asyncio
+import hashlib
+import json
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from gossamer.sim import Nemesis, Plan, World, draw_plan, swarm
+from sim.chaos.draws import CLASSES, ON_REQUEST
+from sim.scenario import find
+from sim.scenarios.script import ScriptRun
+from sim.tools.cli import group
+
+pytest_plugins = ["pytester"]
+
+# Fails if a program restarts twice within a tenth of a second, which plain plans almost never do.
+RESTARTS = """
+import asyncio
+from gossamer.sim import Nemesis, draw_plan, scenario
+
+@scenario(seeds=range(8))
+def test_restarts(world):
+    starts = []
+
+    async def program():
+        starts.append(world.now)
+        await asyncio.Event().wait()
+
+    world.host("a", program)
+    Nemesis(world, draw_plan(world, 10, ["kill"])).run(10)
+    assert all(later - earlier > 0.1 for earlier, later in zip(starts[1:], starts[2:]))
+"""
+
+
+async def ticks():
+    while True:
+        await asyncio.sleep(0.1)
+
+
+def drawn(seed, hosts, seconds=10, classes=None, *, aimed=True, plan=None, **options):
+    with World(seed, plan=plan, **options) as world:
+        for number in range(hosts):
+            world.host(f"h{number}", ticks)
+        return draw_plan(world, seconds, classes, aimed=aimed)
+
+
+def sim(*arguments):
+    return CliRunner().invoke(group, arguments, catch_exceptions=False)
+
+
+def test_plain_seeds_draw_the_plans_of_the_previous_release():
+    plans = [drawn(seed, 1 + seed % 3, disks=seed % 2 == 0) for seed in range(60)]
+    assert hashlib.sha256(repr(plans).encode()).hexdigest()[:16] == "9dbd93a9501ce5cf"
+
+
+@settings(max_examples=60, deadline=None)
+@given(
+    seed=st.integers(0, 1000),
+    hosts=st.integers(1, 4),
+    seconds=st.sampled_from([0.01, 1, 10]),
+    classes=st.lists(st.sampled_from([*CLASSES]), min_size=1, max_size=6, unique=True),
+    aimed=st.booleans(),
+)
+def test_a_storm_has_only_faults_that_the_test_allows(seed, hosts, seconds, classes, aimed):
+    storm = drawn(seed, hosts, seconds, classes, aimed=aimed, plan=Plan(is_storm=True))
+    plain = drawn(seed, hosts, seconds, classes, aimed=aimed)
+    assert {fault.kind for fault in storm} <= {*classes}
+    assert aimed or not any(fault.is_aimed for fault in storm)
+    assert len({fault.name for fault in storm}) == len(storm)
+    if storm != plain:  # which it is if the test leaves no room for a storm
+        assert storm
+        assert not {fault.kind for fault in storm} & {*ON_REQUEST}
+        assert all(0 <= fault.begin <= fault.begin + fault.length <= seconds * 1e9 for fault in storm)
+
+
+def test_storms_are_denser_and_have_fewer_kinds():
+    storms = [drawn(seed, 3, aimed=False, plan=Plan(is_storm=True)) for seed in range(30)]
+    plains = [drawn(seed, 3, aimed=False) for seed in range(30)]
+    assert sum(map(len, storms)) > 3 * sum(map(len, plains))
+    assert {len({fault.kind for fault in storm}) for storm in storms} <= {1, 2, 3, 4}
+
+
+def test_a_storm_strikes_later_passes_of_a_loop_and_a_test_can_copy_such_a_fault():
+    def run(seed, faults=None):
+        async def send_to_all():
+            while True:
+                for _ in range(3):
+                    await asyncio.sleep(0.001)
+                await asyncio.sleep(0.3)
+
+        with World(seed, plan=Plan(is_storm=faults is None)) as world:
+            world.host("a", send_to_all)
+            Nemesis(world, faults or draw_plan(world, 5, ["pause"])).run(5)
+        return world
+
+    worlds = map(run, range(40))
+    later = next(fault for world in worlds for fault in world.planned if "pass 2" in str(fault))
+    assert [fault.key for fault in run(0, [later]).faults] == [later.name]
+
+
+@pytest.mark.slow
+def test_the_find_of_a_storm_shrinks_and_replays(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("test_it.py").write_text(RESTARTS)
+    plain = sim("swarm", "test_it.py", "--seeds", "3", "--jobs", "1", "--check", "0")
+    assert plain.exit_code == 0
+    assert "try --storm" in plain.stderr and "--sweep" in plain.stderr
+
+    found = sim("swarm", "test_it.py", "--storm", "--jobs", "1", "--report", "report.html", "--json")
+    assert found.exit_code == 1
+    fields = json.loads(found.stdout)
+    assert "test_it.py::restarts+storm" in fields["broken"][0]["replay"]
+    assert sim(*fields["broken"][0]["replay"].split()[2:]).exit_code == 1
+    assert "the same run to the byte" in sim(*fields["replay"].split()[2:]).stdout
+    assert len(json.loads(Path(fields["replay"].split()[-1]).read_text())["faults"]) <= 2
+
+    with ThreadPoolExecutor(1) as pool:
+        elsewhere = [*swarm("test_it.py+storm", range(8), executor=pool)]
+    assert elsewhere == [*swarm("test_it.py::restarts+storm", range(8))]
+    assert any(result.broke for result in elsewhere)
+
+
+def test_a_storm_of_a_scenario_without_a_plan_says_so():
+    (result,) = swarm("tests/sim/toy_scenarios.py::holds+storm", [0])
+    assert any("does not call draw_plan" in line for line in result.warnings)
+
+
+def test_an_argument_of_a_script_that_ends_in_storm_is_no_option(tmp_path):
+    script = tmp_path / "app.py"
+    script.write_text("")
+    name = str(ScriptRun(str(script), 3, 20, args=("a storm",)))
+    assert name.endswith("+storm")
+    with find(name).world(0) as world:
+        assert not world.plan.is_storm
+
+
+@pytest.mark.slow
+def test_a_script_runs_in_a_storm(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("app.py").write_text(
+        "import os, time\n"
+        "assert not os.path.exists('start') or time.time() - float(open('start').read()) > 0.1\n"
+        "with open('start', 'w') as file: file.write(str(time.time()))\n"
+        "time.sleep(1000)\n"
+    )
+    found = sim("app", "app.py", "--fault", "kill", "--storm", "--jobs", "1", "--json")
+    assert found.exit_code == 1
+    assert "the same run to the byte" in sim(*json.loads(found.stdout)["replay"].split()[2:]).stdout
+
+
+def test_pytest_runs_storms_and_its_commands_repeat_them(pytester):
+    fixture = "def test_fixture(world):\n    assert not world.plan.is_storm\n"
+    pytester.makepyfile(test_it=RESTARTS + fixture)
+    pytester.makeini("[pytest]\nasyncio_default_fixture_loop_scope = function\n")
+    stormy = pytester.runpytest_inprocess("--sim-storm")
+    stormy.stdout.fnmatch_lines([
+        "replay: gossamer sim run test_it.py::restarts+storm --seed *",
+        "replay: pytest test_it.py::test_fixture --sim-seed 0 --sim-storm",
+    ])  # fmt: skip
+    pytester.runpytest_inprocess().assert_outcomes(passed=9)
