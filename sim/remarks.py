@@ -20,12 +20,12 @@ def kinds_in_effect(faults: Iterable[Fault]) -> tuple[str, ...]:
     return tuple(sorted({fault.kind for fault in faults if fault.fired and not fault.muted}))
 
 
-def describe_effects(seeds_by_kind: Counter[str]) -> str:
+def describe_effects(seeds_by_kind: Counter[str], unit: str = "seed") -> str:
     """Return one line on the faults that took effect in many runs."""
     if not seeds_by_kind:
         return "no fault took effect"
     counts = ", ".join(f"{kind} {seeds}" for kind, seeds in seeds_by_kind.most_common())
-    return f"faults that took effect, with the number of seeds: {counts}"
+    return f"faults that took effect, with the number of {unit}s: {counts}"
 
 
 def logged_lines(logged: Iterable[Logged]) -> list[str]:

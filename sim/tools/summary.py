@@ -14,15 +14,17 @@ from sim.tools.swarm import Result
 class Summary:
     """Collects results as they arrive. ``lines`` and ``as_json`` return the totals."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, is_sweep: bool = False) -> None:
         self._name = name
+        self._is_sweep = is_sweep  # a sweep has many runs of each seed
         self._failures: dict[str, list[Result]] = {}  # by error and source line
         self._logged: list[Result] = []  # the runs in which a node logged an error
         self._marks: dict[str, int] = {}  # for each ``world.sometimes``, the number of seeds with which it happened
         self._warnings: dict[str, str] = {}  # the first of each subject, which is the text before its comma
         self._warned: Counter[str] = Counter()  # the number of seeds, by subject
         self._faults: Counter[str] = Counter()  # the number of seeds with which each kind took effect
-        self.seeds = 0
+        self.runs = 0
+        self._seeds: set[int] = set()
         self._checked = 0  # seeds that ran twice
         self._simulated_s = 0.0
 
@@ -33,7 +35,8 @@ class Summary:
 
     def add(self, result: Result) -> str:
         """Count a result. Return its description if it is a new kind of failure, and otherwise an empty string."""
-        self.seeds += 1
+        self.runs += 1
+        self._seeds.add(result.seed)
         self._checked += result.checked
         self._simulated_s += result.seconds
         if result.logged:
@@ -54,17 +57,14 @@ class Summary:
     def lines(self, took_s: float) -> list[str]:
         """Return the summary as text, without the failures that ``add`` has described."""
         broken = len(self.broken)
-        lines = [
-            f"seed {first.seed} and {len(others)} more fail alike: {', '.join(str(other.seed) for other in others)}"
-            for first, *others in self._failures.values()
-            if others
-        ]
-        seeds = counted(self.seeds, "seed", "seeds")
-        rate = f"{self.seeds / took_s:.1f} a second, {self._simulated_s / took_s:.1f} times real time"
+        lines = [self._describe_alike(first, others) for first, *others in self._failures.values() if others]
+        unit = "run" if self._is_sweep else "seed"
+        seeds = counted(self.runs, unit, f"{unit}s")
+        rate = f"{self.runs / took_s:.1f} a second, {self._simulated_s / took_s:.1f} times real time"
         lines.append(f"{seeds} in {took_s:.1f} s ({rate}), {broken} broke")
         if self._checked:
             lines.append(f"{self._checked} of them ran twice, to check determinism")
-        lines.append(describe_effects(self._faults))
+        lines.append(describe_effects(self._faults, unit))
         lines += [f"{mark}: {f'with {count} of {seeds}' if count else 'never'}" for mark, count in self._marks.items()]
         if self._logged:
             first = self._logged[0]
@@ -76,10 +76,15 @@ class Summary:
             lines.append(line + share)
         return lines
 
+    def _describe_alike(self, first: Result, others: list[Result]) -> str:
+        if self._is_sweep:
+            return f"{len(others) + 1} runs fail alike: {first.replay}"
+        return f"seed {first.seed} and {len(others)} more fail alike: {', '.join(str(other.seed) for other in others)}"
+
     def as_json(self, took_s: float, interrupted: bool) -> dict[str, Any]:
         return {
             "name": self._name,
-            "seeds": self.seeds,
+            "seeds": len(self._seeds),
             "seconds": took_s,
             "simulated_s": self._simulated_s,
             "checked": self._checked,
