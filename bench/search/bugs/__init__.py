@@ -1,6 +1,6 @@
 """The subjects of the benchmark: small programs with one classic bug each.
 
-``FILE.py`` has the scenario ``NAME`` and its twin ``NAME_fixed``, which differ only in that bug. Both check only safety.
+``FILE.py`` has the scenario ``NAME`` and its twin ``NAME_fixed``, which lacks that bug. Both check only safety.
 The programs were written before any search was tuned on them. Do not change one to suit a search.
 """
 

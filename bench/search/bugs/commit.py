@@ -12,7 +12,7 @@ from gossamer.sim import World, scenario
 PARTICIPANTS = ("p1", "p2")
 VOTE_TIMEOUT_S = 0.5
 IN_DOUBT_TIMEOUT_S = 2.0
-IDLE_S = (0.1, 0.4)  # between two transactions
+IDLE_S = (0.3, 0.7)  # between two transactions
 REFUSAL_CHANCE = 0.1  # stands for a conflict or a violated constraint
 
 

@@ -16,7 +16,7 @@ from gossamer.sim import World, scenario
 
 LEASE_S = 1.0
 WORK_S = 0.1  # between the read and the write
-IDLE_S = (0.2, 0.5)
+IDLE_S = (0.5, 1.0)
 
 
 class Flaw(Enum):

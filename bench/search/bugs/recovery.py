@@ -17,8 +17,8 @@ from bench.search.bugs.plumbing import Endpoint, Log, Message, load, now, run_fa
 from gossamer.sim import World, scenario
 
 SYNC_INTERVAL_S = 1.0  # as with `appendfsync everysec` of Redis
-CHECKPOINT_RECORDS = 10
-IDLE_S = (0.1, 0.4)
+CHECKPOINT_RECORDS = 5
+IDLE_S = (0.3, 0.7)
 
 
 class Flaw(Enum):
@@ -72,7 +72,7 @@ async def replica(name: str, flaw: Flaw | None) -> None:
 
 async def gateway(replicas: list[str], history: History, flaw: Flaw | None) -> None:
     endpoint = await Endpoint.open("gateway")
-    in_sync: list[str] = load("in_sync.json", replicas)
+    in_sync: list[str] = load("in_sync.json", list(replicas))
 
     async def call_each(names: list[str], kind: str, **fields: Any) -> dict[str, Message]:
         replies = {name: await endpoint.call(name, kind, **fields) for name in names}

@@ -17,7 +17,7 @@ from bench.search.bugs.plumbing import Endpoint, Log, read_records, run_faults
 from gossamer.sim import World, scenario
 
 ATTEMPTS = 6
-IDLE_S = (0.2, 0.5)
+IDLE_S = (0.5, 1.0)
 
 
 class Flaw(Enum):
