@@ -74,7 +74,7 @@ class _Survey:
         return [fault for by_kind in self._chosen.values() for fault in by_kind.values()]
 
 
-def _run(scenario: Scenario, seed: int, fault: Planned | None) -> Trial:
+def run_trial(scenario: Scenario, seed: int, fault: Planned | None) -> Trial:
     """Run with this one fault, or list the places if there is none."""
     survey = _Survey(seed)
     plan = Plan(faults=(), on_place=survey.add) if fault is None else Plan(faults=(fault,))
@@ -92,7 +92,7 @@ def _run(scenario: Scenario, seed: int, fault: Planned | None) -> Trial:
 def _run_in_worker(name: str, item: tuple[int, Planned | None]) -> Trial | ChildDied:
     scenario = find_in_worker(name)
     try:
-        return scenario.apart(partial(_run, scenario, *item))
+        return scenario.apart(partial(run_trial, scenario, *item))
     except ChildDied as error:
         return error
 

@@ -48,9 +48,9 @@ def write(folder, lines, plan="draw_plan(world, 2)"):
 def failures(file, seed):
     """Run a sweep in this process. Return the faults that make it fail."""
     scenario = find(file)
-    listing = sweep._run(scenario, seed, None)
+    listing = sweep.run_trial(scenario, seed, None)
     assert not listing.result.broke and not listing.result.fault_kinds
-    trials = [(fault, sweep._run(scenario, seed, fault)) for fault in listing.faults]
+    trials = [(fault, sweep.run_trial(scenario, seed, fault)) for fault in listing.faults]
     assert all(trial.has_struck for _, trial in trials)
     return [fault for fault, trial in trials if trial.result.broke]
 
@@ -79,7 +79,7 @@ def test_a_sweep_tries_no_fault_that_the_test_excludes(tmp_path, plan):
 
 def test_the_places_of_a_seed_have_a_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(sweep, "PLACES_MAX", 3)
-    listing = sweep._run(find(write(tmp_path, WAIT * 5)), 0, None)
+    listing = sweep.run_trial(find(write(tmp_path, WAIT * 5)), 0, None)
     assert listing.is_limited
     assert len(listing.faults) == 2 * 3
 

@@ -1,0 +1,76 @@
+"""The runs until plain seeds, storms and sweeps first find each of the classic bugs in ``bugs/``.
+
+``python -m bench.search [--runs N] [--first SEED] [--twins]`` prints a table. With ``--twins`` it runs the fixed
+programs instead, and exits with 1 if one fails. The counts do not depend on the machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import math
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from itertools import count, islice
+from pathlib import Path
+from statistics import median
+
+from bench.search.bugs import BUGS, Bug
+from sim.scenario import Scenario, as_storm, find
+from sim.tools.sweep import run_trial
+
+METHODS = ("plain", "storm", "sweep")
+SEEDS_PER_BUG = 10_000  # each bug has its own seeds, so that one lucky plan cannot find several
+
+
+def failures(scenario: Scenario, method: str, first_seed: int) -> Iterator[bool]:
+    """Yield whether each run of the search fails, without end."""
+    for seed in count(first_seed):
+        if method == "sweep":
+            listing = run_trial(scenario, seed, None)
+            yield bool(listing.result.broke)
+            yield from (bool(run_trial(scenario, seed, fault).result.broke) for fault in listing.faults)
+        else:
+            yield (as_storm(scenario) if method == "storm" else scenario).run(seed).broke is not None
+
+
+def runs_until_find(options: argparse.Namespace, bug: Bug, method: str) -> float:
+    """Return the number of the first run that fails, or infinity."""
+    logging.disable()
+    file = Path(__file__).with_name("bugs") / f"{bug.file}.py"
+    scenario = find(f"{file}::{bug.name}_fixed" if options.twins else f"{file}::{bug.name}")
+    runs = islice(failures(scenario, method, options.first + SEEDS_PER_BUG * BUGS.index(bug)), options.runs)
+    return next((number for number, has_failed in enumerate(runs, 1) if has_failed), math.inf)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=200, help="the limit for each bug and method")
+    parser.add_argument("--first", type=int, default=0, help="is added to all seeds")
+    parser.add_argument("--twins", action="store_true", help="run the fixed programs")
+    parser.add_argument("--methods", nargs="+", choices=METHODS, default=METHODS)
+    options = parser.parse_args()
+
+    def print_row(title: str, needs: str, counts: list[float]) -> None:
+        cells = [f"over {options.runs}" if runs == math.inf else f"{runs:g}" for runs in counts]
+        print(f"| {' | '.join([title, needs, *cells])} |", flush=True)
+
+    print(f"| bug | faults that it needs | {' | '.join(options.methods)} |")
+    print("| --- " * (2 + len(options.methods)) + "|")
+    rows: dict[Bug, list[float]] = {}
+    with ProcessPoolExecutor() as pool:
+        search = partial(pool.submit, runs_until_find, options)
+        searches = {bug: [search(bug, method) for method in options.methods] for bug in BUGS}
+        for bug, futures in searches.items():
+            rows[bug] = [future.result() for future in futures]
+            print_row(bug.summary, "several" if bug.needs_several_faults else "one", rows[bug])
+    for needs, is_several in (("several", True), ("one", False)):
+        alike = [counts for bug, counts in rows.items() if bug.needs_several_faults == is_several]
+        print_row("**median**", needs, [median(column) for column in zip(*alike, strict=True)])
+    if options.twins and any(min(counts) < math.inf for counts in rows.values()):
+        raise SystemExit(1)
+
+
+if __name__ == "__main__":
+    main()
