@@ -11,7 +11,6 @@ import logging
 import math
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
-from functools import partial
 from itertools import count, islice
 from pathlib import Path
 from statistics import median
@@ -60,8 +59,7 @@ def main() -> None:
     print("| --- " * (2 + len(options.methods)) + "|")
     rows: dict[Bug, list[float]] = {}
     with ProcessPoolExecutor() as pool:
-        search = partial(pool.submit, runs_until_find, options)
-        searches = {bug: [search(bug, method) for method in options.methods] for bug in BUGS}
+        searches = {bug: [pool.submit(runs_until_find, options, bug, how) for how in options.methods] for bug in BUGS}
         for bug, futures in searches.items():
             rows[bug] = [future.result() for future in futures]
             print_row(bug.summary, "several" if bug.needs_several_faults else "one", rows[bug])

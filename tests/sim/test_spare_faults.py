@@ -168,14 +168,10 @@ def test_sim_app_partitions_about_a_third_of_the_seeds_of_a_busy_script(tmp_path
 
 
 def test_a_drawn_plan_never_warns_of_a_fault_that_did_not_strike():
-    async def ticks():
-        while True:
-            await asyncio.sleep(0.1)
-
     spares = 0
     for seed in range(20):
         with World(seed) as world:
-            world.host("a", ticks)
+            world.host("a", ticking)
             plan = draw_plan(world, 2)
             spares += any(fault.name.endswith(".spare") for fault in plan)
             Nemesis(world, plan).run(2)

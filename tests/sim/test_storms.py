@@ -39,7 +39,7 @@ def test_restarts(world):
 
 
 async def ticks():
-    while True:
+    for _ in range(1000):
         await asyncio.sleep(0.1)
 
 
