@@ -167,7 +167,7 @@ def test_sim_app_partitions_about_a_third_of_the_seeds_of_a_busy_script(tmp_path
     assert only_kills.run(partitioned[0]).fault_kinds == ("kill",)
 
 
-def test_a_drawn_plan_never_warns_of_a_fault_that_did_not_strike():
+def test_a_drawn_plan_never_warns_of_a_fault_that_did_not_strike(caplog):
     spares = 0
     for seed in range(20):
         with World(seed) as world:
@@ -175,5 +175,5 @@ def test_a_drawn_plan_never_warns_of_a_fault_that_did_not_strike():
             plan = draw_plan(world, 2)
             spares += any(fault.name.endswith(".spare") for fault in plan)
             Nemesis(world, plan).run(2)
-        assert not [line for line in world._shown_warnings if "did not strike" in line]
     assert spares
+    assert "did not strike" not in caplog.text
