@@ -15,6 +15,7 @@ from mesh.core.diagnosis import counted
 from sim.base.forks import ChildDied
 from sim.base.plan import Plan, Planned
 from sim.base.seed import Seed
+from sim.chaos.draws import SWEEP_WINDOWS
 from sim.scenario import Scenario
 from sim.tools.silence import silent_hosts
 from sim.tools.swarm import Result, changed, find_in_worker, result_of, without_result, worker_pool
@@ -63,7 +64,8 @@ class _Survey:
             return
         chosen = self._chosen.setdefault(place, {})
         # A fault in the second half of the period might leave its damage no time to show.
-        if fault.kind in chosen and (self._seed.value == 0 or fault.begin > fault.length):
+        is_late = fault.begin > fault.length * SWEEP_WINDOWS / 2
+        if fault.kind in chosen and (self._seed.value == 0 or is_late):
             return
         self._visits[place, fault.kind] += 1
         if self._seed.stream("sweep").randrange(self._visits[place, fault.kind]) == 0:  # reservoir sampling
@@ -83,10 +85,13 @@ def run_trial(scenario: Scenario, seed: int, fault: Planned | None) -> Trial:
     assert outcome.world is not None
     replay = "" if outcome.broke is None else outcome.plan().encode()
     has_struck = fault is not None and any(other.key == fault.name for other in outcome.world.faults)
-    result = result_of(scenario, outcome)
-    if result.broke:
-        result = changed(result, broke=f"{result.broke}\nfault: {'none' if fault is None else str(fault).strip()}")
+    result = _with_fault(result_of(scenario, outcome), fault)
     return Trial(result, replay, has_struck, survey.faults, survey.is_limited)
+
+
+def _with_fault(result: Result, fault: Planned | None) -> Result:
+    shown = "none" if fault is None else str(fault).strip()
+    return changed(result, broke=f"{result.broke}\nfault: {shown}") if result.broke else result
 
 
 def _run_in_worker(name: str, item: tuple[int, Planned | None]) -> Trial | ChildDied:
@@ -130,7 +135,7 @@ class Sweep:
             for (seed, fault), answer in zip(items, pool.map(items), strict=True):
                 if isinstance(answer, ChildDied):
                     plan = Plan(scenario=scenario.spelled, seed=seed, faults=() if fault is None else (fault,))
-                    yield seed, fault, Trial(without_result(scenario, seed, answer), plan.encode())
+                    yield seed, fault, Trial(_with_fault(without_result(scenario, seed, answer), fault), plan.encode())
                 else:
                     yield seed, fault, answer
 

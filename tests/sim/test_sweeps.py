@@ -77,6 +77,23 @@ def test_a_sweep_tries_no_fault_that_the_test_excludes(tmp_path, plan):
     assert failures(write(tmp_path, BUGS["kill"], plan), 0) == []
 
 
+def test_a_sweep_keeps_to_the_times_that_the_test_allows(tmp_path):
+    plan = "[fault for fault in draw_plan(world, 2) if fault.begin > 1e9]"
+    found = failures(write(tmp_path, BUGS["kill"] + WAIT, plan), 0)
+    assert found
+    assert all(fault.begin > 1e9 for fault in found)
+
+
+@pytest.mark.slow
+def test_a_run_that_ends_its_process_is_a_find(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write(tmp_path, [*BUGS["pause"][:2], "if time.time() - began > 4: __import__('ctypes').string_at(0)"])
+    found = sim("swarm", "steps.py", "--sweep", "--seeds", "1", "--jobs", "1", "--report", "report.html")
+    assert found.exit_code == 1
+    assert "pause a" in found.stderr
+    assert "no report was written" in found.stdout
+
+
 def test_the_places_of_a_seed_have_a_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(sweep, "PLACES_MAX", 3)
     listing = sweep.run_trial(find(write(tmp_path, WAIT * 5)), 0, None)
@@ -90,12 +107,12 @@ def test_a_find_is_a_replay_file_that_survives_an_edit(tmp_path, monkeypatch):
     write(tmp_path, WAIT + BUGS["kill"])
     found = sim("swarm", "steps.py", "--sweep", "--seeds", "1", "--jobs", "1", "--report", "report.html")
     assert found.exit_code == 1
-    assert "replay: gossamer sim replay steps-0.replay.json" in found.stderr
+    assert "replay: gossamer sim replay steps-0-sweep-1.replay.json" in found.stderr
     assert "# the bug" in Path("report.html").read_text(encoding="utf-8")
-    assert "the same run to the byte" in sim("replay", "steps-0.replay.json").stdout
-    assert sim("shrink", "steps-0.replay.json", "--out", "small.json").exit_code == 0
+    assert "the same run to the byte" in sim("replay", "steps-0-sweep-1.replay.json").stdout
+    assert "replay steps-0.replay.json" in sim("shrink", "steps-0-sweep-1.replay.json").stdout
     write(tmp_path, ["pass", *WAIT, "pass", *BUGS["kill"]])
-    assert sim("replay", "steps-0.replay.json").exit_code == 1
+    assert sim("replay", "steps-0-sweep-1.replay.json").exit_code == 1
 
 
 @pytest.mark.slow
