@@ -7,8 +7,6 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
-from mesh.control.connection import TAKEOVER_POLL_S, TAKEOVER_S
-from mesh.control.data_directories import is_shared
 from mesh.control.errors import ConnectionLost, NoNode
 
 
@@ -17,6 +15,10 @@ def across_takeovers(command: Callable[..., None]) -> Callable[..., None]:
 
     @wraps(command)
     def run(**options: Any) -> None:
+        # Imported here, so that `--help` stays quick.
+        from mesh.control.connection import TAKEOVER_POLL_S, TAKEOVER_S
+        from mesh.control.data_directories import is_shared
+
         deadline = time.monotonic() + TAKEOVER_S
         while True:
             try:
