@@ -29,6 +29,7 @@ from sim.process.paths import Target, changing, files_with_disk, in_real_world, 
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 from sim.sockets.loop import descriptor_of
+from sim.sockets.real_files import avoid_collision
 
 LOCK_POLL_S = 0.01
 LOCKING_TRIES = 10  # tries of ``msvcrt.locking``, a second apart
@@ -78,6 +79,7 @@ def _open_descriptor(
     with changing(scheduler, call, target) if flags & _WRITES else nullcontext():
         with in_real_world(scheduler, target):
             descriptor, is_changed = _open_target(original, target, flags, mode)
+        descriptor = avoid_collision(scheduler.loop.kernels.table(), descriptor)
         for neighbour in {process, *process.machine.processes}:
             OpenFiles.of(neighbour).forget(descriptor)
         _add_descriptor(OpenFiles.of(process), descriptor, target, flags)

@@ -41,6 +41,7 @@ class OpenFiles:
         self.disk = process.machine.files
         self.directory = "" if self.disk is None else self.disk.folder.project
         self.objects: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # results of ``open``
+        self.streams: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # those that write to a simulated descriptor
         self.descriptors: dict[int, Descriptor] = {}
         self.bare: set[int] = set()  # descriptors on the host's disk from ``os.open``, which no file object closes
         self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
@@ -74,7 +75,7 @@ class OpenFiles:
 
     def flush(self) -> None:
         """Flush all open files, as Python does when a program exits."""
-        for file in [*self.objects]:
+        for file in [*self.objects, *self.streams]:
             with suppress(OSError, ValueError):
                 file.flush()
 

@@ -76,7 +76,7 @@ def _replace(module: object, name: str, value: object) -> None:
 
 def _adapt_psycopg(waiting: Any) -> None:
     def check_open(scheduler: Scheduler, original: Function, descriptor: int) -> None:
-        if descriptor not in scheduler.loop.kernels.sockets:
+        if scheduler.loop.kernels.table().find(descriptor) is None:
             original(descriptor)
 
     for name, in_python in _WAITS_IN_PYTHON.items():

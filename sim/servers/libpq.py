@@ -25,7 +25,7 @@ from sim.process.scheduler import Scheduler
 from sim.servers.linker import import_slots, libc, loaded_libraries
 from sim.servers.scratch import compiled
 from sim.sockets.connection import Connection, os_error
-from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernel
+from sim.sockets.descriptors import FIRST_DESCRIPTOR, Descriptor
 from sim.sockets.names import Address
 from sim.sockets.polling import Poll
 from sim.sockets.segments import Placeholder, Segmenter
@@ -38,7 +38,7 @@ _CALLBACKS: dict[str, Any] = {}  # by the name of the C function
 # A connection may be freed in a later world, and must not close a socket of that one. So these never repeat.
 _descriptors = itertools.count(FIRST_DESCRIPTOR + FIRST_DESCRIPTOR // 2)
 # A descriptor is simulated exactly while it is in here: until libpq closes it, or the patches are removed.
-_sockets: dict[int, TcpSocket] = {}  # by descriptor
+_sockets: dict[int, Descriptor] = {}  # by number
 schedulers: list[Scheduler] = []  # of the open worlds that have a ``Postgres``; only ``drivers.py`` changes it
 
 
@@ -88,21 +88,15 @@ class _Socket(TcpSocket):
         """On Linux, a failed connect reads as the end of the stream once its error is taken. psycopg 3.2 needs that."""
         return self._connection is None and self._dial is None and not self._error
 
-    def is_readable(self) -> bool:
-        return super().is_readable() or self._has_failed()
+    def has_input(self) -> bool:
+        return super().has_input() or self._has_failed()
 
-    def recv(self, size: int, flags: int = 0) -> bytes:
-        return b"" if self._has_failed() else super().recv(size, flags)
+    def receive_some(self, size: int, flags: int, timeout: float | None) -> bytes:
+        return b"" if self._has_failed() else super().receive_some(size, flags, timeout)
 
     def _attach(self, connection: Connection, peer: Address) -> None:
         connection.segmenter = _SizesOnly(connection._source)
         super()._attach(connection, peer)
-
-    def _set_up(self, kernel: Kernel) -> None:
-        super()._set_up(kernel)
-        del kernel.kernels.sockets[self._descriptor]
-        self._descriptor = next(_descriptors)
-        kernel.kernels.sockets[self._descriptor] = _sockets[self._descriptor] = self
 
 
 def _raise(error: BaseException) -> NoReturn:
@@ -139,7 +133,15 @@ def _replaces(name: str, result: Any, *parameters: Any) -> Callable[[Hook], Hook
 
 def _on_socket(hook: Hook) -> Hook:
     """Decorator for a call whose first argument is a descriptor. The kernel refuses those of ended worlds."""
-    return lambda descriptor, *args: hook(_sockets[descriptor], *args) if descriptor in _sockets else None
+
+    def call(number: int, *args: Any) -> int | None:
+        if number not in _sockets:
+            return None
+        if not _sockets[number].is_open:
+            raise os_error(errno.EBADF)
+        return hook(_sockets[number].file, *args)
+
+    return call
 
 
 def _store(address: int, data: bytes) -> None:
@@ -171,7 +173,7 @@ def _blocking(call: Callable[[], Any]) -> Any:
 
 
 def _perform(sock: TcpSocket, method: Callable[..., Any], argument: object) -> Any:
-    return _blocking(partial(method, argument)) if sock.getblocking() else method(argument)
+    return _blocking(partial(method, argument)) if sock.is_blocking else method(argument)
 
 
 @_replaces("getenv", c_void_p, c_char_p)
@@ -205,9 +207,11 @@ def _open(family: int, kind: int, protocol: int) -> int | None:
     if family != socket.AF_INET:
         raise os_error(errno.EAFNOSUPPORT)  # a DSN without a host must not reach the machine's own database
     kernels = scheduler.loop.kernels
-    sock = _Socket.open(kernels.of(kernels.current_machine()), family, protocol)
-    sock.setblocking(not kind & socket.SOCK_NONBLOCK)
-    return sock.fileno()
+    sock = _Socket(kernels.current(), family, protocol)
+    sock.is_blocking = not kind & socket.SOCK_NONBLOCK
+    number = next(_descriptors)
+    _sockets[number] = kernels.table().add(sock, number)
+    return number
 
 
 @_replaces("fcntl", c_int, c_int, c_int, c_long)
@@ -215,7 +219,7 @@ def _open(family: int, kind: int, protocol: int) -> int | None:
 @_on_socket
 def _control(sock: TcpSocket, command: int, argument: int) -> int:
     if command == fcntl.F_SETFL:
-        sock.setblocking(not argument & os.O_NONBLOCK)
+        sock.is_blocking = not argument & os.O_NONBLOCK
     return 0
 
 
@@ -223,7 +227,7 @@ def _control(sock: TcpSocket, command: int, argument: int) -> int:
 @_on_socket
 def _connect(sock: TcpSocket, address: int, size: int) -> int:
     port, host = struct.unpack_from("!2xH4s", ctypes.string_at(address, size))
-    _perform(sock, sock.connect, (socket.inet_ntoa(host), port))
+    _perform(sock, partial(sock.connect, timeout=sock.wait_s), (socket.inet_ntoa(host), port))
     return 0
 
 
@@ -254,13 +258,13 @@ def _set_option(sock: TcpSocket, level: int, option: int, value: int, size: int)
 @_replaces("send", c_ssize_t, c_int, c_void_p, c_size_t, c_int)
 @_on_socket
 def _send(sock: TcpSocket, buffer: int, size: int, flags: int) -> int:
-    return int(_perform(sock, sock.send, ctypes.string_at(buffer, min(size, SEND_BYTES_MAX))))
+    return int(_perform(sock, sock.write, ctypes.string_at(buffer, min(size, SEND_BYTES_MAX))))
 
 
 @_replaces("recv", c_ssize_t, c_int, c_void_p, c_size_t, c_int)
 @_on_socket
 def _receive(sock: TcpSocket, buffer: int, size: int, flags: int) -> int:
-    data = _perform(sock, sock.recv, size)
+    data = _perform(sock, sock.read, size)
     _store(buffer, data)
     return len(data)
 
@@ -278,8 +282,8 @@ def _poll(polled: int, count: int, timeout_ms: int) -> int | None:
     descriptor, wanted, _ = _POLLED.unpack(ctypes.string_at(polled, _POLLED.size))  # libpq polls one at a time
     if descriptor not in _sockets:
         return None
-    loop: Any = _sockets[descriptor].kernel.network.loop
-    poller = Poll(loop)
+    sock: Any = _sockets[descriptor].file
+    poller = Poll(sock.kernel.network.loop)
     poller.register(descriptor, wanted)
     ready = _blocking(partial(poller.poll, timeout_ms)) if timeout_ms else poller.poll(0)
     _store(polled, _POLLED.pack(descriptor, wanted, sum(events for _, events in ready)))

@@ -2,54 +2,82 @@
 
 from __future__ import annotations
 
+import _socket
+import errno
+import operator
+import os
 import select
 import socket
 import ssl
+import stat
 from collections.abc import Callable
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from sim.base.errors import NotSimulated
 from sim.sockets import certificates, polling, tls
+from sim.sockets.connection import os_error
+from sim.sockets.descriptors import Descriptor
 from sim.sockets.kernel import SimSocket
 from sim.sockets.loop import KernelLoop
-from sim.sockets.tcp import TcpSocket, connected_pair
+from sim.sockets.socket_objects import SocketState
+from sim.sockets.tcp import TcpSocket
 from sim.sockets.udp import UdpSocket
+from sim.sockets.unix import AF_UNIX, UnixSocket
 
 NONBLOCK: Final[int] = getattr(socket, "SOCK_NONBLOCK", 0)
 TYPE_FLAGS: Final[int] = NONBLOCK | getattr(socket, "SOCK_CLOEXEC", 0)
-CLASSES: Final[dict[int, type[SimSocket]]] = {socket.SOCK_STREAM: TcpSocket, socket.SOCK_DGRAM: UdpSocket}
+CLASSES: Final[dict[tuple[int, int], type[SimSocket]]] = {  # by family and type
+    (socket.AF_INET, socket.SOCK_STREAM): TcpSocket,
+    (socket.AF_INET6, socket.SOCK_STREAM): TcpSocket,
+    (socket.AF_INET, socket.SOCK_DGRAM): UdpSocket,
+    (socket.AF_INET6, socket.SOCK_DGRAM): UdpSocket,
+    (AF_UNIX, socket.SOCK_STREAM): UnixSocket,
+}
 LOOK_UPS: Final = ("getaddrinfo", "getnameinfo", "gethostbyname", "gethostbyname_ex", "gethostbyaddr")
 
 
-def _new_socket(
+def _open_socket(
     loop: KernelLoop,
-    cls: type[socket.socket],
+    sock: socket.socket,
     family: int = socket.AF_INET,
     type: int = socket.SOCK_STREAM,
     proto: int = 0,
     fileno: int | None = None,
-) -> SimSocket:
-    if issubclass(cls, ssl.SSLSocket):
-        plain = loop.socket_of(fileno)
-        assert isinstance(plain, TcpSocket)  # ``SSLSocket`` has refused any other
-        return tls.simulated_class(cast(Any, cls)).take_over(plain)
-    if cls is not socket.socket:
-        raise NotSimulated(f"{cls}: subclasses of socket.socket are not simulated. Replace this one in the test")
-    if family == getattr(socket, "AF_UNIX", None):
-        loop.create_unix_connection()
-    simulated = CLASSES.get(type & ~TYPE_FLAGS)
-    if simulated is None or family not in (socket.AF_INET, socket.AF_INET6) or fileno is not None:
-        raise NotSimulated("raw sockets and sockets from a file descriptor are not simulated: use TCP or UDP")
-    sock = simulated.open(loop.kernels.of(loop.kernels.current_machine()), family, proto)
-    if type & NONBLOCK:
-        sock.setblocking(False)
-    return sock
+) -> None:
+    timeout = socket.getdefaulttimeout()
+    if fileno is not None:
+        SocketState(sock, _existing_socket(loop, fileno), timeout)
+        return
+    kind = CLASSES.get((operator.index(family), operator.index(type) & ~TYPE_FLAGS))
+    if kind is None:
+        raise NotSimulated(
+            f"sockets of family {family!r} and type {type!r} are not simulated: use TCP, UDP or a Unix stream socket"
+        )
+    file = kind(loop.kernels.current(), int(family), operator.index(proto))
+    SocketState(sock, loop.kernels.table().add(file), 0.0 if type & NONBLOCK else timeout)
+
+
+def _existing_socket(loop: KernelLoop, number: int) -> Descriptor:
+    if operator.index(number) < 0:
+        raise ValueError("negative file descriptor")
+    descriptor = loop.kernels.table().lookup(number)
+    if descriptor is None and stat.S_ISSOCK(os.fstat(number).st_mode):
+        raise NotSimulated(f"the real file descriptor {number} is not simulated: create the socket inside the program")
+    if descriptor is None or descriptor.table is None or not isinstance(descriptor.file, SimSocket):
+        raise os_error(errno.ENOTSOCK)
+    descriptor.table.move_to_end(descriptor)
+    return descriptor
 
 
 def _new_pair(loop: KernelLoop, family: object = None, type: int = socket.SOCK_STREAM, proto: int = 0) -> Any:
-    if type != socket.SOCK_STREAM:
+    if type & ~TYPE_FLAGS != socket.SOCK_STREAM:
         raise NotSimulated("a pair of datagram sockets is not simulated: use UDP on localhost")
-    return connected_pair(loop.kernels.of(loop.kernels.current_machine()))
+    table = loop.kernels.table()
+    ends = tuple(socket.socket(fileno=table.add(file).number) for file in UnixSocket.pair(loop.kernels.current()))
+    if type & NONBLOCK:
+        for end in ends:
+            end.setblocking(False)
+    return ends
 
 
 def _look_up(name: str) -> Callable[..., Any]:
@@ -57,7 +85,8 @@ def _look_up(name: str) -> Callable[..., Any]:
 
 
 SYSTEM_CALLS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (  # owner, attribute, replacement
-    (socket.socket, "__new__", _new_socket),
+    (_socket.socket, "__init__", _open_socket),
+    (_socket, "socketpair", _new_pair),  # for libraries that have bound the next one at their import
     (socket, "socketpair", _new_pair),
     (socket, "gethostname", lambda loop: loop.kernels.current_machine().name),
     *((socket, name, _look_up(name)) for name in LOOK_UPS),

@@ -1,7 +1,9 @@
 """A blocked call that was ready before another thread closes its socket completes. Any other raises ``EBADF``."""
 
 import errno
+import select
 import socket
+import ssl
 import sys
 import threading
 import time
@@ -36,7 +38,7 @@ def simulated(program, seed):
 
 def fill(sock):
     sock.setblocking(False)
-    with pytest.raises(BlockingIOError):
+    with pytest.raises((BlockingIOError, ssl.SSLWantWriteError)):
         while True:
             sock.send(bytes(60_000))
             time.sleep(0.1)
@@ -48,6 +50,8 @@ CALLS = {  # with what each gives on Linux after a shutdown
     "recv_into": (lambda sock: sock.recv_into(bytearray(10)), 0),
     "waitall": (lambda sock: sock.recv(10, socket.MSG_WAITALL), b""),
     "tls": (lambda sock: sock.recv(10), b""),
+    "select": (lambda sock: len(select.select([sock], [], [])[0]), 1),
+    "send_tls": (lambda sock: sock.send(b"x"), "EPIPE"),
     "send": (lambda sock: sock.send(b"x"), "EPIPE"),
     "sendall": (lambda sock: sock.sendall(b"x"), "EPIPE"),
     "accept": (lambda sock: sock.accept(), "EINVAL"),
@@ -60,11 +64,11 @@ def test_only_a_call_that_a_shutdown_has_ended_escapes_ebadf(name, has_shutdown)
     call, on_linux = CALLS[name]
 
     def program():
-        sock, _peer = (socket.create_server(("", 80)), None) if name == "accept" else pair(is_tls=name == "tls")
+        sock, _peer = (socket.create_server(("", 80)), None) if name == "accept" else pair(is_tls=name.endswith("tls"))
         if name.startswith("send"):
             fill(sock)
         outcomes = []
-        threads = [start_call(lambda: call(sock), outcomes) for _ in range(1 if name == "tls" else 2)]
+        threads = [start_call(lambda: call(sock), outcomes) for _ in range(1 if name.endswith("tls") else 2)]
         time.sleep(1)
         assert not outcomes
         if has_shutdown:
@@ -91,7 +95,7 @@ def test_data_that_has_arrived_reaches_exactly_one_of_two_readers(kind):
         threads = [start_call(lambda: sock.recv(10), outcomes) for _ in range(2)]
         time.sleep(1)
         peer.send(b"x")
-        while not outcomes and not sock.is_readable():
+        while not outcomes and not select.select([sock], [], [], 0)[0]:
             time.sleep(1e-6)  # shorter than most threads take to wake up
         sock.close()
         for thread in threads:

@@ -283,7 +283,7 @@ def test_names_and_loopback_belong_to_one_machine():
         (lambda loop, real, address: loop.sock_connect(real, address), "real socket"),
         (lambda loop, real, address: loop.create_connection(asyncio.Protocol, sock=real), "real socket"),
         (lambda loop, real, address: loop.add_reader(real, print), "real file descriptor"),
-        pytest.param(lambda *_: socket.socket(socket.AF_UNIX), "Unix sockets", marks=pytest.mark.posix),
+        (lambda *_: socket.socket(type=socket.SOCK_RAW), "Unix stream socket"),
         (lambda loop, real, address: asyncio.create_subprocess_exec("true"), "subprocess"),
     ],
 )

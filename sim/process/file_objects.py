@@ -1,0 +1,131 @@
+"""What ``open`` returns for a simulated descriptor. ``io.FileIO`` would read, write and close it in C."""
+
+from __future__ import annotations
+
+import _pyio  # type: ignore[import-not-found]
+import errno
+import gc
+import io
+import os
+from typing import Any
+
+from sim.sockets.connection import os_error
+from sim.sockets.descriptors import DescriptorTable, OpenFile
+from sim.sockets.real_files import RealFile
+
+
+class _Collector:
+    """Knows whether the garbage collector is running."""
+
+    is_running = False
+
+    @classmethod
+    def on_phase(cls, phase: str, _: object) -> None:
+        cls.is_running = phase == "start"
+
+
+gc.callbacks.append(_Collector.on_phase)
+
+
+def close_for_finalizer(table: DescriptorTable, number: int) -> None:
+    """Close a descriptor of the process with ``table``. A finalizer may run in any turn, and after the world.
+
+    An object that only the garbage collector frees stays open until its process ends. A close wakes other threads, so
+    the run would depend on the time of the collection.
+    """
+    if not table.is_closed and not _Collector.is_running and (descriptor := table.find(number)) is not None:
+        descriptor.close()
+
+
+class RawFile(io.RawIOBase):
+    """``io.FileIO`` for a descriptor in ``table``."""
+
+    def __init__(self, table: DescriptorTable, number: int, mode: str, *, closefd: bool) -> None:
+        self._table = table
+        self._number = number
+        self.name: object = number
+        self.mode = mode.replace("t", "").replace("b", "") + "b"
+        self.closefd = closefd
+
+    def _file(self) -> OpenFile:
+        descriptor = self._table.find(self.fileno())
+        if descriptor is None:
+            raise os_error(errno.EBADF)
+        return descriptor.file
+
+    def fileno(self) -> int:
+        if self.closed:
+            raise ValueError("I/O operation on closed file")
+        return self._number
+
+    def readable(self) -> bool:
+        return "r" in self.mode or "+" in self.mode
+
+    def writable(self) -> bool:
+        return "r" not in self.mode or "+" in self.mode
+
+    def seekable(self) -> bool:
+        file = self._file()
+        return isinstance(file, RealFile) and not file.is_pipe and not file.is_console
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        file = self._file()
+        if not isinstance(file, RealFile):
+            raise os_error(errno.ESPIPE)
+        return os.lseek(file.real, offset, whence)
+
+    def readinto(self, buffer: Any) -> int | None:
+        view = memoryview(buffer).cast("B")
+        try:
+            data = self._file().read(len(view))
+        except BlockingIOError:
+            return None
+        view[: len(data)] = data
+        return len(data)
+
+    def write(self, data: Any) -> int | None:
+        if self._table.is_closed:
+            return memoryview(data).nbytes  # the buffer of an ended process is lost
+        try:
+            return self._file().write(data)
+        except BlockingIOError:
+            return None
+
+    def close(self) -> None:
+        if not self.closed:
+            super().close()
+            if self.closefd:
+                close_for_finalizer(self._table, self._number)
+
+
+def open_descriptor(
+    table: DescriptorTable,
+    file: int,
+    mode: str = "r",
+    buffering: int = -1,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+    closefd: bool = True,
+    opener: object = None,
+) -> Any:
+    """``open``, for a descriptor in ``table``."""
+    is_binary = "b" in mode
+    if buffering == 0 and not is_binary:
+        raise ValueError("can't have unbuffered text I/O")
+    raw = RawFile(table, file, mode, closefd=closefd)
+    if buffering == 0:
+        return raw
+    # The buffers in C hold a real lock while they wait, on which another thread would block for good.
+    if not raw.writable():
+        kind = _pyio.BufferedReader
+    elif raw.readable():
+        kind = _pyio.BufferedRandom
+    else:
+        kind = _pyio.BufferedWriter
+    buffer = kind(raw, buffering if buffering > 1 else io.DEFAULT_BUFFER_SIZE)
+    if is_binary:
+        return buffer
+    text = io.TextIOWrapper(buffer, encoding, errors, newline, line_buffering=buffering == 1)
+    text.mode = mode  # type: ignore[misc]
+    return text
