@@ -178,8 +178,15 @@ class SimNode(Generic[P]):
     def _new_process(self, *, is_additional: bool = False) -> Process:
         adapt_libraries()
         process = self._process = self.machine.boot(is_additional=is_additional)
-        process.context.run(SIMULATED.set, _OwnNodes(self._world, process, self._on_node))
+        self._give_machine(process)
         return process
+
+    def _give_machine(self, process: Process) -> None:
+        process.context.run(SIMULATED.set, _OwnNodes(self._world, process, self._on_node))
+
+    def _processes(self) -> list[Process]:
+        """The running process of the program, and then its descendants."""
+        return [self._process] if self._process is not None and self._process.alive else []
 
     def _on_node(self, node: Any, *, has_started: bool) -> None:
         """Called when the program starts a node that it has created itself. ``Host`` overrides this."""
@@ -272,6 +279,10 @@ class SimNode(Generic[P]):
     def _halt(self, *, power: bool, fates: Sequence[Fate]) -> None:
         process = self.process
         assert process is not None
+        self._halt_process(process, power=power, fates=fates)
+        self._keep_ended_program()
+
+    def _halt_process(self, process: Process, *, power: bool, fates: Sequence[Fate]) -> None:
         process.alive = False
         # The disk is settled first, because ``process.end`` discards the list of unfinished writes.
         rng = self.machine.seed.stream(f"crash/{process.name}")
@@ -280,7 +291,6 @@ class SimNode(Generic[P]):
         process.end()
         self.machine.powered = not power
         self._world.network.process_ended(process, power)
-        self._keep_ended_program()
 
     def _keep_ended_program(self) -> None:
         """Keep the ended program in memory, so that no ``finally`` block runs and checkers can read its state."""
@@ -355,20 +365,26 @@ class SimNode(Generic[P]):
         process = self.process
         if process is None or not process.alive:
             raise ValueError(f"{self._label} is not running")
+        return self._pause(self._processes(), self._label, "", seconds)
+
+    def _pause(self, processes: Sequence[Process], label: str, prefix: str, seconds: float | None) -> Fault:
+        """Freeze these processes. ``prefix`` begins their lines in the trace."""
         world = self._world
-        fault = world.fault("pause", self._label if seconds is None else f"{self._label} for {seconds:g} s")
+        fault = world.fault("pause", label if seconds is None else f"{label} for {seconds:g} s")
         if fault.muted:
             return fault
-        before = process.missed
-        fault.gauge = lambda: process.missed + len(process.held or ()) - before
-        process.pause()
+        before = sum(process.missed for process in processes)
+        fault.gauge = lambda: sum(process.missed + len(process.held or ()) for process in processes) - before
+        for process in processes:
+            process.pause()
 
         def resume() -> None:
-            world.note("resume", self.name)
-            process.resume()
+            world.note(f"{prefix}resume", self.name)
+            for process in processes:
+                process.resume()
 
         fault.undo_with(resume)
-        world.note("pause" if seconds is None else f"pause {seconds:g}", self.name)
+        world.note(f"{prefix}pause" if seconds is None else f"{prefix}pause {seconds:g}", self.name)
         if seconds is not None:
             world.loop.at(world.loop.now + round(seconds * 1e9), fault.remove, world.source)
         return fault
@@ -386,21 +402,19 @@ class SimNode(Generic[P]):
             return fault
         before = process.missed
         fault.gauge = lambda: process.missed + len(process.held or ()) - before
-        stalled = False
+        stalled: list[Process] = []
 
         def stop() -> None:
-            nonlocal stalled
             if fault.active and process.alive:
-                stalled = True
-                process.pause()
+                stalled.extend(self._processes())
+                for frozen in stalled:
+                    frozen.pause()
                 world.loop.at(world.loop.now + round(stall * 1e9), resume, world.source)
                 world.loop.at(world.loop.now + round(every * 1e9), stop, world.source)
 
         def resume() -> None:
-            nonlocal stalled
-            if stalled:
-                stalled = False
-                process.resume()
+            while stalled:
+                stalled.pop(0).resume()
 
         fault.undo_with(resume)
         world.note(f"stutter {stall:g} {every:g}", self.name)

@@ -39,8 +39,27 @@ def states_of(programs: Iterable[SimNode[Any]], scheduler: Scheduler) -> list[Pr
             else:
                 first_names[stacks] = program._label
                 details += stacks
+        if isinstance(program, Host):
+            details += _children_of(program, scheduler)
         states.append(ProgramState(program._label, _status_of(program), details))
     return states
+
+
+def _children_of(program: Host, scheduler: Scheduler) -> list[str]:
+    """Describe the children that have failed last, and those that run. The lines of each are indented."""
+    lines = []
+    first_names: dict[tuple[str, ...], str] = {}
+    for child in (*program._family.failed, *program._family.running):
+        status = child.history.last_exit or ("paused" if child.process.stops else "running")
+        details = [child.history.last_error] if child.history.last_error else []
+        stacks = tuple(describe_stacks(child.process, scheduler)) if child.process.alive else ()
+        if stacks and stacks in first_names:
+            details.append(f"waits at the same places as {first_names[stacks]}")
+        else:
+            first_names[stacks] = child.name
+            details += stacks
+        lines += [f"{child.name} ({child.title}): {status}", *(f"  {detail}" for detail in details)]
+    return lines
 
 
 def _last_error(program: SimNode[Any]) -> str:

@@ -1,4 +1,4 @@
-"""Lists the calls that would leave the simulation, such as subprocesses and pipes. They raise ``NotSimulated``.
+"""Lists the calls that would leave the simulation, such as ``fork`` and shells. They raise ``NotSimulated``.
 
 Their timing and results would not follow the seed, so a run that used them could not be replayed.
 """
@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
 from collections.abc import Callable
 from typing import Any, Final, NoReturn, TypeVarTuple
 
 from sim.base.errors import NotSimulated
 
 _INSTEAD = "replace the code that needs it in the test"
+_ON_A_HOST = "call it in the program of a host of World(isolated=True)"
 Ts = TypeVarTuple("Ts")
 
 
@@ -47,23 +47,26 @@ def _refusal(method: str, why: str) -> Callable[..., NoReturn]:
 
 
 for _method, _what in _LEAVES_THE_WORLD.items():
-    setattr(IsolatedLoop, _method, _refusal(_method, f"needs {_what}, which the simulator lacks: {_INSTEAD}"))
+    setattr(IsolatedLoop, _method, _refusal(_method, f"needs {_what}, which the simulator lacks here: {_ON_A_HOST}"))
 for _method in dir(asyncio.AbstractEventLoop):
     if _method.startswith(_NEEDS_A_MACHINE):
         setattr(IsolatedLoop, _method, _refusal(_method, "needs a simulated machine: run the code in a World"))
 
 
 _OUT_OF_IT = f"would escape the simulation: {_INSTEAD}"
-_NO_RELOADER = "For Django's runserver, pass --noreload; for Flask, pass --no-reload or use_reloader=False"
+NO_SUBPROCESS = (
+    "a subprocess runs only on a host of World(isolated=True), and not on Windows. Otherwise replace it in the test. "
+    "For Django's runserver, pass --noreload; for Flask, pass --no-reload or use_reloader=False"
+)
 NO_FORK = (
-    "fork is not simulated, since a subprocess would escape the simulation. Run the program in one process, and add "
-    "others with host.spawn(…). For gunicorn, serve the app with waitress or uvicorn; for Celery, pass --pool=solo; "
-    "for rq, pass --worker-class=rq.SimpleWorker; for dramatiq, call dramatiq.Worker(broker).start() in a script"
+    "fork is not simulated, since a subprocess would escape the simulation. On a host of World(isolated=True), start "
+    "children with subprocess, or with the method 'spawn' of multiprocessing. For gunicorn, serve the app with "
+    "waitress or uvicorn; for Celery, pass --pool=solo; for rq, pass --worker-class=rq.SimpleWorker; for dramatiq, "
+    "call dramatiq.Worker(broker).start() in a script"
 )
 
 # The owner, name and error message of each function that is refused while a world runs.
 REFUSED_CALLS: Final[tuple[tuple[Any, str, str], ...]] = (
-    (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}. {_NO_RELOADER}"),
     (os, "system", f"a subprocess {_OUT_OF_IT}"),
     (os, "fork", NO_FORK),
 )

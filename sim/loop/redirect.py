@@ -78,6 +78,11 @@ def redirect(function: Callable[..., Any], replacement: Callable[..., Any]) -> C
     return undo
 
 
+def reducing_by_name(original: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Let ``pickle`` save a module's function by its name. A redirected one looks like a method of its replacement."""
+    return lambda function: original(function) if function.__module__ is None else function.__name__
+
+
 class _BoundOnce:
     """A class method of ``datetime`` that is the same object at each look-up."""
 

@@ -152,13 +152,14 @@ class Process:
 
     Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``,
     ``leader``, ``siblings``, ``sibling``, ``event_loop``, ``adopt_context``, ``booted``, ``globals``, ``locals``,
-    ``on_end``, ``pid``, ``after_pause``, ``block``, ``unblock``.
+    ``on_end``, ``pid``, ``parent``, ``group``, ``session``, ``after_pause``, ``block``, ``unblock``.
     """
 
     __slots__ = (
         "__weakref__", "_is_blocked", "_next_step", "_paused_threads", "_step_ns", "_step_source", "alive", "ambient",
-        "booted", "conduits", "context", "event_loop", "globals", "held", "leader", "locals", "loop", "machine",
-        "missed", "name", "offloaded", "on_end", "pid", "running", "siblings", "source", "stops",
+        "booted", "conduits", "context", "event_loop", "globals", "group", "held", "leader", "locals", "loop",
+        "machine", "missed", "name", "offloaded", "on_end", "parent", "pid", "running", "session", "siblings", "source",
+        "stops",
     )  # fmt: skip
 
     def __init__(self, machine: Machine, name: str = "") -> None:
@@ -166,6 +167,9 @@ class Process:
         self.name = name or f"{machine.name}/{machine.epoch}"
         self.loop = machine.loop
         self.pid = 0  # only the hosts of an isolated world have simulated ones
+        self.parent: Process | None = None  # of a child process
+        self.group = 0  # the id of its process group
+        self.session = 0
         self.alive = True
         self.running = True  # whether its callbacks may run now
         self.held: list[Any] | None = None  # the due callbacks, while it is paused, blocked or busy

@@ -52,7 +52,7 @@ def entry_point(
         if not script.is_file():
             raise ValueError(f"there is no script {name} (looked for {script})")
         app = AppModules(script.parent, reloaded, shared, is_isolated=is_isolated)
-        return EntryPoint(name, partial(_run_script, script), app)
+        return EntryPoint(name, partial(run_script, script), app)
     module, _, function = name.partition(":")
     if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
         raise ValueError(f'invalid program {name!r}: write "app.py", "package.module" or "module:function"')
@@ -84,7 +84,7 @@ def _call(main: Callable[[], object]) -> None:
         asyncio.run(result)
 
 
-def _run_script(script: Path) -> None:
+def run_script(script: Path) -> None:
     """Run a file as ``python script`` does. ``runpy`` would remove the module while its threads still run."""
     module = sys.modules["__main__"] = ModuleType("__main__")
     module.__file__ = str(script)

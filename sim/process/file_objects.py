@@ -98,6 +98,11 @@ class RawFile(io.RawIOBase):
                 close_for_finalizer(self._table, self._number)
 
 
+class _BufferedReader(_pyio.BufferedReader):  # type: ignore[misc]
+    def peek(self, size: int = 0) -> Any:
+        return super().peek(1)  # as in C, it waits only if the buffer is empty; ``pickle`` asks for far more
+
+
 def open_descriptor(
     table: DescriptorTable,
     file: int,
@@ -118,7 +123,7 @@ def open_descriptor(
         return raw
     # The buffers in C hold a real lock while they wait, on which another thread would block for good.
     if not raw.writable():
-        kind = _pyio.BufferedReader
+        kind: Any = _BufferedReader
     elif raw.readable():
         kind = _pyio.BufferedRandom
     else:

@@ -1,4 +1,4 @@
-"""Simulated process ids. An isolated process sees only those of its own machine, and is alone in its process group."""
+"""Simulated process ids. An isolated process sees only those of its own machine. Each program leads a session."""
 
 from __future__ import annotations
 
@@ -14,12 +14,17 @@ from sim.process.stand_ins import Function, dispatching, isolated_stand_in
 
 # No real process has such an id, since Linux stops at 2**22. So one that reaches a real system call harms nothing.
 PIDS = range(5_000_000, 10_000_000)
-INIT = 1  # the parent of every process
+INIT = 1  # the parent of every program, and of orphans
 _IN_PROC = re.compile(r"/proc/(\d+)(?=/|$)")
 
 
-def assign_pid(process: Process) -> None:
-    process.pid = process.stream("pid").choice(PIDS)
+def assign_pid(process: Process, parent: Process | None = None) -> None:
+    taken = {other.pid for other in process.machine.processes}
+    while process.pid in taken:
+        process.pid = process.stream("pid").choice(PIDS)
+    process.parent = parent
+    process.group = process.pid if parent is None else parent.group
+    process.session = process.pid if parent is None else parent.session
 
 
 def _visible(scheduler: Scheduler) -> dict[int, Process]:
@@ -35,25 +40,58 @@ def find_process(scheduler: Scheduler, pid: int) -> Process:
     return process
 
 
+def find_group(scheduler: Scheduler, group: int) -> list[Process]:
+    """Return the members of a process group, or of the caller's for 0, with the caller last."""
+    caller = find_process(scheduler, 0)
+    members = [process for process in _visible(scheduler).values() if process.group == (group or caller.group)]
+    if not members:
+        raise OSError(errno.ESRCH, os.strerror(errno.ESRCH))
+    return sorted(members, key=lambda process: process is caller)
+
+
 def real_proc_path(scheduler: Scheduler, path: str) -> str:
     """Translate ``/proc/PID`` of a running process to ``/proc/self``."""
     found = _IN_PROC.match(path)
     return f"/proc/self{path[found.end() :]}" if found and int(found[1]) in _visible(scheduler) else path
 
 
-@isolated_stand_in(os, "getpid", "getpgrp", "getpgid", "getsid")
-def _get_id(scheduler: Scheduler, _: Function, pid: int = 0) -> int:
-    return find_process(scheduler, pid).pid
+@isolated_stand_in(os, "getpid")
+def _get_id(scheduler: Scheduler, _: Function) -> int:
+    return find_process(scheduler, 0).pid
+
+
+@isolated_stand_in(os, "getpgrp", "getpgid")
+def _get_group(scheduler: Scheduler, _: Function, pid: int = 0) -> int:
+    return find_process(scheduler, pid).group
+
+
+@isolated_stand_in(os, "getsid")
+def _get_session(scheduler: Scheduler, _: Function, pid: int) -> int:
+    return find_process(scheduler, pid).session
 
 
 @isolated_stand_in(os, "getppid")
-def _get_parent(_: Scheduler, __: Function) -> int:
-    return INIT
+def _get_parent(scheduler: Scheduler, _: Function) -> int:
+    parent = find_process(scheduler, 0).parent
+    return parent.pid if parent is not None and parent.alive else INIT
 
 
-@isolated_stand_in(os, "setsid", "setpgrp", "setpgid", "register_at_fork")
+@isolated_stand_in(os, "setpgrp", "setpgid")
+def _set_group(scheduler: Scheduler, _: Function, pid: int = 0, group: int = 0) -> None:
+    process = find_process(scheduler, pid)
+    process.group = group or process.pid
+
+
+@isolated_stand_in(os, "setsid")
+def _new_session(scheduler: Scheduler, _: Function) -> None:
+    process = find_process(scheduler, 0)
+    process.session = process.pid
+    process.group = process.pid
+
+
+@isolated_stand_in(os, "register_at_fork")
 def _ignore(_: Scheduler, __: Function, *args: object, **options: object) -> None:
-    """Do nothing, since a simulated process already leads its group, and never forks."""
+    """Do nothing, since a simulated process never forks."""
 
 
 def _real_pid(scheduler: Scheduler, pid: int) -> int:

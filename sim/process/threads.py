@@ -159,6 +159,12 @@ class _NumberedFuture(Future[Any]):
         return self.number
 
 
+def number_future(scheduler: Scheduler, future: Any) -> Any:
+    future.__class__ = _NumberedFuture
+    future.number = _count(scheduler, Future)
+    return future
+
+
 def _pools(scheduler: Scheduler) -> dict[ThreadPoolExecutor, ThreadPoolExecutor]:
     pools: dict[ThreadPoolExecutor, ThreadPoolExecutor] = scheduler.locals.setdefault(_pools, {})
     return pools
@@ -194,10 +200,7 @@ def _submit(scheduler: Scheduler, original: Function, pool: Any, /, *args: Any, 
     # The default pool also serves nodes, whose real executor outlasts the main thread.
     if pool is not _DEFAULT_POOL and _shutdown_of(scheduler).refuses_work:
         raise RuntimeError("cannot schedule new futures after interpreter shutdown")
-    future = original(_own(scheduler, pool), *args, **options)
-    future.__class__ = _NumberedFuture
-    future.number = _count(scheduler, Future)
-    return future
+    return number_future(scheduler, original(_own(scheduler, pool), *args, **options))
 
 
 @stand_in(ThreadPoolExecutor, "shutdown")

@@ -197,7 +197,7 @@ class DescriptorTable:
 
     def is_hidden(self, number: int) -> bool:
         """Whether a number that ``find`` does not know must not reach the real system."""
-        if number >= FIRST_DESCRIPTOR or (self.is_of_child and 0 <= number <= 2):
+        if FIRST_DESCRIPTOR <= number < 1 << 31 or (self.is_of_child and 0 <= number <= 2):
             return True
         reserved = self._numbers.reserved.get(number)
         return reserved is not None and not reserved.is_stale()

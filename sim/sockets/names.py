@@ -15,6 +15,7 @@ LOOPBACK: Final = "127.0.0.1"
 MAPPED: Final = "::ffff:"
 IPV6_FORMS: Final = {ANY: "::", LOOPBACK: "::1"}
 ALIASES: Final = {"": ANY, "::": ANY, "::1": LOOPBACK, "localhost": LOOPBACK, "<broadcast>": "255.255.255.255"}
+FLOW_MAX: Final = 0xF_FFFF  # the flow label of IPv6
 SERVICES: Final = {"http": 80, "https": 443}
 PROTOCOLS: Final = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
 
@@ -83,7 +84,11 @@ class Resolver:
         return name, [], [address]
 
     def getnameinfo(self, address: tuple[Any, ...], flags: int) -> tuple[str, str]:
-        host, port = address[:2]
+        if not isinstance(address, tuple):
+            raise TypeError("getnameinfo() argument 1 must be a tuple")
+        host, port, *flow_and_scope = address
+        if flow_and_scope and not 0 <= flow_and_scope[0] <= FLOW_MAX:
+            raise OverflowError("getnameinfo(): flowinfo must be 0-1048575.")
         name = None if flags & socket.NI_NUMERICHOST else self._name_of(self.gethostbyname(host))
         return name or host, str(port)
 

@@ -47,6 +47,7 @@ class RealFile(OpenFile):
     def __init__(self, kernel: Kernel, real: int) -> None:
         super().__init__()
         self.real = real
+        self.source = real  # the descriptor that it is a duplicate of
         self.is_console = False  # whether it is the test's own standard output or error
         self._kernels = kernel.kernels
         self._status = _fstat(real)
@@ -58,7 +59,9 @@ class RealFile(OpenFile):
     @classmethod
     def duplicate(cls, kernel: Kernel, table: DescriptorTable, real: int) -> RealFile:
         """Return a file that outlasts the real descriptor of the process with ``table``."""
-        return cls(kernel, avoid_collision(table, _dup(real)))
+        file = cls(kernel, avoid_collision(table, _dup(real)))
+        file.source = real
+        return file
 
     def add_under_real_number(self, table: DescriptorTable) -> int:
         self._kernels.numbers.reserved[self.real] = self
@@ -147,6 +150,12 @@ class RealFile(OpenFile):
             self._notify_ends()
             if not ends:
                 del self._kernels.pipes[self._status.st_ino]
+
+
+def open_null(kernel: Kernel, table: DescriptorTable) -> RealFile:
+    with kernel.network.loop.outside():
+        real = os.open(os.devnull, os.O_RDONLY)
+    return RealFile(kernel, avoid_collision(table, real))
 
 
 def open_file_of(kernel: Kernel, table: DescriptorTable, number: int) -> OpenFile:

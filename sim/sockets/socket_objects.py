@@ -85,17 +85,9 @@ class SocketState:
         descriptor.close()
 
     def settimeout(self, timeout: Any, /) -> None:
-        if timeout is not None:
-            if not isinstance(timeout, float) and not hasattr(timeout, "__float__"):
-                timeout = operator.index(timeout)
-            if math.isnan(timeout) or timeout < 0:
-                raise ValueError("Timeout value out of range")
-            if threading.TIMEOUT_MAX < timeout < math.inf:
-                raise OverflowError("timeout doesn't fit into C timeval")
-            timeout = float(timeout)
-        self.timeout = timeout
-        if self._descriptor is not None:
-            self.file.is_blocking = timeout is None
+        self.timeout = checked_timeout(timeout)
+        if self.fileno() >= 0:
+            self._open().is_blocking = timeout is None
 
     def gettimeout(self) -> float | None:
         return self.timeout
@@ -272,6 +264,17 @@ _STRUCTURES: Final = {
     for name in ("SO_LINGER", "SO_RCVTIMEO", "SO_SNDTIMEO", "SO_PEERCRED")
     if hasattr(socket, name)
 }
+
+
+def checked_timeout(timeout: Any) -> float | None:
+    if timeout is None:
+        return None
+    seconds = float(timeout if hasattr(timeout, "__float__") else operator.index(timeout))
+    if math.isnan(seconds) or seconds < 0:
+        raise ValueError("Timeout value out of range")
+    if threading.TIMEOUT_MAX < seconds < math.inf:
+        raise OverflowError("timeout doesn't fit into C timeval")
+    return seconds
 
 
 def _view(data: Any) -> memoryview:

@@ -95,5 +95,4 @@ SYSTEM_CALLS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (  # owne
     (ssl.SSLObject, "do_handshake", certificates.do_handshake),
     (select, "select", polling.wait_for_any),
     (select, "poll", polling.Poll),
-    (select, "epoll", polling.Epoll),
 )

@@ -96,7 +96,9 @@ class UdpSocket(SimSocket):
             if level == socket.IPPROTO_IPV6 and kind in header:
                 if len(value) != INTEGER.size:
                     raise os_error(errno.EINVAL)
-                (header[kind],) = INTEGER.unpack(value)
+                (given,) = INTEGER.unpack(value)
+                if given != -1:  # which asks for the default
+                    header[kind] = given
         return header
 
     def _deliver(self, target: Machine, datagram: _Datagram, destination: Address) -> None:

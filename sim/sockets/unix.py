@@ -129,7 +129,7 @@ class UnixSocket(StreamSocket):
         return self._send_with(data, (), flags, timeout, began)
 
     def send_message(self, data: bytes, control: Control, address: Any, flags: int, timeout: float | None) -> int:
-        if address is not None:
+        if address is not None and _encode(address):
             raise os_error(errno.EOPNOTSUPP if self._other is None else errno.EISCONN)
         sent = self._send_with(data, control.files, flags, timeout)
         if sent < len(data) and timeout is None and not flags & MSG_DONTWAIT:

@@ -1,0 +1,183 @@
+"""The semaphores, shared memory and connections of ``multiprocessing``.
+
+Real semaphores and shared memory have names in ``/dev/shm``. Those would follow the seed, and outlast a killed process.
+"""
+
+from __future__ import annotations
+
+import _posixshmem  # type: ignore[import-not-found]
+import errno
+import os
+import tempfile
+import threading
+from multiprocessing import connection, resource_tracker, synchronize
+from typing import Any
+
+from sim.base.errors import NotSimulated
+from sim.process.file_objects import close_for_finalizer
+from sim.process.scheduler import Scheduler
+from sim.process.shutdown import disarm_at_end
+from sim.process.stand_ins import STAND_INS, Function, stand_in
+from sim.sockets.connection import os_error
+from sim.sockets.descriptors import Waitable
+from sim.sockets.kernel import Kernel
+from sim.sockets.real_files import avoid_collision
+
+RECURSIVE_MUTEX: int = vars(synchronize)["RECURSIVE_MUTEX"]
+
+
+class _Counter(Waitable):
+    """The part of a semaphore that processes share."""
+
+    def __init__(self, value: int) -> None:
+        super().__init__()
+        self.value = value
+
+
+class Semaphore:
+    """``_multiprocessing.SemLock``. As on Linux, a holder that is killed does not release it."""
+
+    name = None
+
+    def __init__(self, kernel: Kernel, counter: _Counter, kind: int, maxvalue: int) -> None:
+        self._kernel = kernel
+        self._counter = counter
+        self.kind = kind
+        self.maxvalue = maxvalue
+        self._acquired = 0  # how often this process holds it
+        self._thread = 0  # the last one that has acquired it
+
+    @property
+    def handle(self) -> int:
+        """The number by which a child finds it. It is kept from now on, since the parent may drop it before that."""
+        self._kernel.semaphores[id(self._counter)] = self._counter
+        return id(self._counter)
+
+    def acquire(self, block: bool = True, timeout: float | None = None, *, blocking: bool = True) -> bool:
+        if self.kind != RECURSIVE_MUTEX or not self._is_mine():
+            if not self._counter.value and not (block and blocking and self._wait(timeout)):
+                return False
+            self._counter.value -= 1
+        self._acquired += 1
+        self._thread = threading.get_ident()
+        return True
+
+    def _wait(self, seconds: float | None) -> bool:
+        scheduler = Scheduler.here()
+        if scheduler is None:
+            raise RuntimeError("a simulated lock is released only while time passes: wait with world.run_until(…)")
+        return scheduler.loop.kernels.wait([self._counter], lambda: self._counter.value, seconds)
+
+    def release(self) -> None:
+        if self.kind == RECURSIVE_MUTEX and not self._is_mine():
+            raise AssertionError("attempt to release recursive lock not owned by thread")
+        if self.kind != RECURSIVE_MUTEX or self._acquired == 1:
+            if self._counter.value >= self.maxvalue:
+                raise ValueError("semaphore or lock released too many times")
+            self._counter.value += 1
+            self._counter.wake_waiting()
+        self._acquired -= 1
+
+    def __enter__(self) -> bool:
+        return self.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def _is_mine(self) -> bool:
+        return self._acquired > 0 and self._thread == threading.get_ident()
+
+    def _count(self) -> int:
+        return self._acquired
+
+    def _get_value(self) -> int:
+        return self._counter.value
+
+    def _is_zero(self) -> bool:
+        return not self._counter.value
+
+
+def _attach(lock: Any, semaphore: Semaphore) -> None:
+    lock._semlock = semaphore
+    lock._is_fork_ctx = False
+    lock.is_fork_ctx = False  # its name in Python 3.11.5
+    lock._make_methods()
+
+
+@stand_in(synchronize.SemLock, "__init__")
+def _new_semaphore(
+    scheduler: Scheduler, _: Function, lock: Any, kind: int, value: int, maxvalue: int, *, ctx: object
+) -> None:
+    if value < 0:
+        raise os_error(errno.EINVAL)
+    _attach(lock, Semaphore(scheduler.loop.kernels.current(), _Counter(value), kind, maxvalue))
+
+
+@stand_in(synchronize.SemLock, "__setstate__")
+def _rebuild_semaphore(scheduler: Scheduler, original: Function, lock: Any, state: tuple[Any, ...]) -> None:
+    handle, kind, maxvalue, _ = state
+    kernel = scheduler.loop.kernels.current()
+    counter = kernel.semaphores.get(handle)
+    if not isinstance(counter, _Counter):
+        raise NotSimulated("a child cannot get a lock of the test or of another host: create it in the program")
+    _attach(lock, Semaphore(kernel, counter, kind, maxvalue))
+
+
+@stand_in(resource_tracker, "ensure_running", "register", "unregister", "getfd")
+def _track_nothing(*_: object) -> int:
+    """Start no process to clean up, since nothing real is left. A child inherits the result, its standard error."""
+    return 2
+
+
+# -- shared memory -----------------------------------------------------------------------------------------------------
+
+
+@stand_in(_posixshmem, "shm_open")
+def _open_memory(scheduler: Scheduler, original: Function, path: str, flags: int, mode: int = 0o777) -> int:
+    memory = scheduler.loop.kernels.current().shared_memory
+    if path in memory and flags & os.O_CREAT and flags & os.O_EXCL:
+        raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+    with scheduler.loop.outside():
+        if path not in memory and flags & os.O_CREAT:
+            with tempfile.TemporaryFile() as file:
+                memory[path] = os.dup(file.fileno())
+        real = os.dup(memory[path]) if path in memory else original(path, flags, mode)  # the test may have made it
+    return avoid_collision(scheduler.loop.kernels.table(), real)
+
+
+@stand_in(_posixshmem, "shm_unlink")
+def _remove_memory(scheduler: Scheduler, original: Function, path: str) -> None:
+    memory = scheduler.loop.kernels.current().shared_memory
+    with scheduler.loop.outside():
+        if path in memory:
+            os.close(memory.pop(path))
+        else:
+            original(path)
+
+
+# -- connections -------------------------------------------------------------------------------------------------------
+
+_CONNECTION: Any = vars(connection)["_ConnectionBase"]
+
+
+@stand_in(_CONNECTION, "__init__")
+def _new_connection(scheduler: Scheduler, original: Function, end: Any, /, *args: Any, **options: Any) -> None:
+    original(end, *args, **options)
+    table = scheduler.loop.kernels.table()
+    if table.find(end._handle) is not None:
+        end._simulated_table = table
+        disarm_at_end(scheduler.process, end, _handle=None)
+
+
+def _finalizing(original: Function) -> Function:
+    def finalize(end: Any) -> None:
+        table = vars(end).get("_simulated_table")
+        if table is None:
+            original(end)
+        elif end._handle is not None:
+            close_for_finalizer(table, end._handle)
+
+    return finalize
+
+
+STAND_INS.append((_CONNECTION, "__del__", _finalizing))

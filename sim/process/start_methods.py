@@ -1,0 +1,146 @@
+"""Starts the children of ``multiprocessing`` as "spawn" does, since a running stack cannot be copied as for "fork"."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import process as executors
+from multiprocessing import context, heap, pool, popen_forkserver, popen_spawn_posix, process, spawn, util
+from typing import Any
+
+from sim.base.errors import NotSimulated
+from sim.loop.border import NO_FORK
+from sim.machine.ambient import REPLACEMENTS
+from sim.process.children import Child
+from sim.process.descriptors import real_number
+from sim.process.modules import OWN_DEFAULTS, own_globals
+from sim.process.multiprocessing_state import separate_state
+from sim.process.scheduler import Scheduler
+from sim.process.shutdown import disarm_at_end
+from sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
+from sim.process.threads import number_future
+from sim.sockets.real_files import open_null
+
+WORKERS = 4  # of a pool without a size; Python's default depends on the cores of the real machine
+_WARNING = "not simulated: fork. Children start as with 'spawn', and see no change that their parent made to a global"
+
+
+class _InsteadOfFork(context.SpawnProcess):
+    @staticmethod
+    def _Popen(child: Any) -> Any:
+        if REPLACEMENTS.running is not None:
+            REPLACEMENTS.running.warnings["fork"] = _WARNING
+        try:
+            return popen_spawn_posix.Popen(child)
+        except (pickle.PicklingError, AttributeError, TypeError) as error:  # what ``pickle`` raises
+            raise NotSimulated(
+                f"this child needs fork, but the simulator starts it as 'spawn' does, and cannot pickle it: {error}. "
+                "Define its target at the top level of a module, and pass arguments that can be pickled"
+            ) from None
+
+
+class _ContextInsteadOfFork(context.SpawnContext):
+    Process = _InsteadOfFork
+
+
+_DEFAULT: Any = vars(context)["_default_context"]
+_IS_FORK_THE_DEFAULT = _DEFAULT._default_context.get_start_method() == "fork"
+OWN_DEFAULTS[_DEFAULT, "_actual_context"] = None
+OWN_DEFAULTS[_DEFAULT, "_default_context"] = _ContextInsteadOfFork() if _IS_FORK_THE_DEFAULT else context.SpawnContext()
+
+
+@stand_in(popen_forkserver, "Popen")
+def _start_from_server(scheduler: Scheduler, _: Function, child: Any) -> Any:
+    """Start it as "spawn" does. A child of a fork server does not inherit its parent's globals either."""
+    if not is_isolated(scheduler):
+        raise NotSimulated(NO_FORK)
+    return popen_spawn_posix.Popen(child)
+
+
+@stand_in(util, "spawnv_passfds")
+def _spawn(scheduler: Scheduler, original: Function, *args: Any) -> Any:
+    if not is_isolated(scheduler):
+        raise NotSimulated(NO_FORK)
+    return original(*args)
+
+
+@isolated_stand_in(spawn, "get_preparation_data")
+def _prepare(scheduler: Scheduler, original: Function, name: str) -> Any:
+    is_importing_main = getattr(process.current_process(), "_inheriting", False)
+    if is_importing_main and REPLACEMENTS.running is not None and "fork" in REPLACEMENTS.running.warnings:
+        raise NotSimulated(
+            "the simulator starts children as 'spawn' does, so each imports the main script, which would start "
+            "children again: put that code under `if __name__ == '__main__':`"
+        )
+    data = original(name)
+    own = own_globals(scheduler)
+    if own is None or own.shares_main:  # the child would run the test again
+        data.pop("init_main_from_name", None)
+        data.pop("init_main_from_path", None)
+    data["orig_dir"] = None  # the real one is in a global of all processes
+    return {key: value for key, value in data.items() if value is not None}
+
+
+@isolated_stand_in(process.BaseProcess, "_bootstrap")
+def _bootstrap(scheduler: Scheduler, original: Function, started: Any, *args: Any, **options: Any) -> Any:
+    child: Child = scheduler.locals[Child]
+    child.title = started.name
+    run = started.run
+
+    def run_and_record() -> None:
+        try:
+            run()
+        except Exception as error:
+            if child.process.alive:
+                child.on_error(error)  # ``_bootstrap`` only prints it
+            raise
+
+    started.run = run_and_record
+    return original(started, *args, **options)
+
+
+@isolated_stand_in(util, "_close_stdin")
+def _close_input(scheduler: Scheduler, _: Function) -> None:
+    """Unlike the original, leave no real descriptor open after the process."""
+    kernels = scheduler.loop.kernels
+    number = open_null(kernels.current(), kernels.table()).add_under_real_number(kernels.table())
+    sys.stdin = open(number, encoding="utf-8", closefd=False)  # noqa: SIM115
+
+
+@isolated_stand_in(heap.Arena, "__init__")
+def _map_memory(scheduler: Scheduler, original: Function, arena: object, size: int, fd: int = -1) -> None:
+    original(arena, size, real_number(scheduler, fd))
+
+
+# -- pools -------------------------------------------------------------------------------------------------------------
+
+
+@isolated_stand_in(pool.Pool, "__init__")
+def _new_pool(
+    scheduler: Scheduler, original: Function, created: Any, processes: int | None = None, *args: Any, **options: Any
+) -> None:
+    separate_state(scheduler)
+    disarm_at_end(scheduler.process, created, _state=vars(pool)["TERMINATE"])
+    if processes is None and not isinstance(created, pool.ThreadPool):
+        processes = WORKERS
+    original(created, processes, *args, **options)
+
+
+@isolated_stand_in(ProcessPoolExecutor, "__init__")
+def _new_executor(
+    scheduler: Scheduler, original: Function, executor: Any, max_workers: int | None = None, *args: Any, **options: Any
+) -> None:
+    separate_state(scheduler)
+    original(executor, WORKERS if max_workers is None else max_workers, *args, **options)
+
+
+@isolated_stand_in(vars(executors)["_ThreadWakeup"], "__init__")
+def _new_wakeup(scheduler: Scheduler, original: Function, wakeup: object) -> None:
+    disarm_at_end(scheduler.process, wakeup, _closed=True)
+    original(wakeup)
+
+
+@isolated_stand_in(ProcessPoolExecutor, "submit")
+def _submit(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+    return number_future(scheduler, original(*args, **options))
