@@ -101,7 +101,7 @@ def _inherited_files(scheduler: Scheduler, streams: Sequence[int], numbers: Sequ
     files = {number: open_file_of(kernel, table, number) for number in numbers if number > 2}
     for number, given in enumerate(streams):
         source = number if given < 0 else given
-        if source > 2 or table.find(source) is not None:
+        if source > 2 or given == 0 or table.find(source) is not None:
             files[number] = open_file_of(kernel, table, source)
         elif table.is_of_child:
             continue  # the parent has closed it

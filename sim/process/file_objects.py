@@ -7,6 +7,7 @@ import errno
 import gc
 import io
 import os
+import warnings
 from typing import Any
 
 from sim.sockets.connection import os_error
@@ -118,6 +119,8 @@ def open_descriptor(
     is_binary = "b" in mode
     if buffering == 0 and not is_binary:
         raise ValueError("can't have unbuffered text I/O")
+    if buffering == 1 and is_binary:
+        warnings.warn("line buffering (buffering=1) isn't supported in binary mode", RuntimeWarning, stacklevel=2)
     raw = RawFile(table, file, mode, closefd=closefd)
     if buffering == 0:
         return raw

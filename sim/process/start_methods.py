@@ -16,6 +16,7 @@ from sim.process.children import Child
 from sim.process.descriptors import real_number
 from sim.process.modules import OWN_DEFAULTS, own_globals
 from sim.process.multiprocessing_state import separate_state
+from sim.process.pids import PIDS
 from sim.process.scheduler import Scheduler
 from sim.process.shutdown import disarm_at_end
 from sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
@@ -63,6 +64,14 @@ def _spawn(scheduler: Scheduler, original: Function, *args: Any) -> Any:
     if not is_isolated(scheduler):
         raise NotSimulated(NO_FORK)
     return original(*args)
+
+
+@isolated_stand_in(process.BaseProcess, "start")
+def _start(scheduler: Scheduler, original: Function, child: Any) -> None:
+    __tracebackhide__ = True
+    if child._parent_pid not in PIDS:
+        raise NotSimulated(f"this Process object is the test's: create it in the program. Also, {NO_FORK}")
+    original(child)
 
 
 @isolated_stand_in(spawn, "get_preparation_data")

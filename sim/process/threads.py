@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from mesh.core.function_threads import KilledOnCancel
 from sim.process.scheduler import MainThread, OsThread, Scheduler
@@ -178,7 +179,17 @@ def _own(scheduler: Scheduler, pool: ThreadPoolExecutor) -> ThreadPoolExecutor:
         for name in vars(pool).keys() & {"_initializer", "_initargs", "_create_worker_context", "_shutdown"}:
             setattr(own, name, getattr(pool, name))
         vars(own)["_threads"] = _Workers()
+        if pool in scheduler.locals.get(_new_pool, ()):
+            _show_threads(scheduler, pool, own)
     return pools[pool]
+
+
+def _show_threads(scheduler: Scheduler, pool: Any, own: Any) -> None:
+    """Let the process that has created a pool find the workers in it, as code that joins or counts them expects."""
+    if scheduler.process is not None:
+        unused = pool._threads
+        pool._threads = own._threads
+        scheduler.process.on_end[lambda _: setattr(pool, "_threads", unused)] = None
 
 
 @stand_in(ThreadPoolExecutor, "__init__")
@@ -193,6 +204,8 @@ def _new_pool(
 ) -> None:
     prefix = thread_name_prefix or f"ThreadPoolExecutor-{_count(scheduler, ThreadPoolExecutor)}"
     original(pool, POOL_SIZE if max_workers is None else max_workers, prefix, *args, **options)
+    if is_isolated(scheduler):
+        scheduler.locals.setdefault(_new_pool, WeakSet()).add(pool)
 
 
 @stand_in(ThreadPoolExecutor, "submit")

@@ -1,0 +1,164 @@
+"""What the simulator decides about children: when they end, what fails a run, and what is refused."""
+
+import multiprocessing
+import os
+import signal
+import sys
+import textwrap
+import time
+from multiprocessing.shared_memory import SharedMemory
+from pathlib import Path
+
+import pytest
+
+from gossamer.sim import NodeFailed, NotReached, World
+from sim.process import scheduler
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="children are simulated as on Linux")
+
+IMPORTS = "import multiprocessing, os, socket, subprocess, sys, time\n"
+SERVER = """
+def serve():
+    with socket.create_server(("", 80)):
+        while True:
+            with open("ticks", "a") as file:
+                file.write("x")
+            time.sleep(1)
+
+if __name__ == "__main__":
+    multiprocessing.get_context("spawn").Process(target=serve).start()
+    time.sleep(1000)
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def host_of(world, source):
+    Path("app.py").write_text(IMPORTS + textwrap.dedent(source))
+    return world.host("app", "app.py")
+
+
+def run(source):
+    with World(isolated=True) as world:
+        host = host_of(world, source)
+        world.run_until(lambda: host.exit_code is not None, within=10)
+    return world
+
+
+@pytest.mark.parametrize("end", ["kill", "crash", "signal"])
+def test_children_end_with_their_program_and_free_their_port(end):
+    with World(isolated=True) as world:
+        host = host_of(world, SERVER)
+        world.run_for(1)
+        assert len(host.machine.processes) == 2
+        host.signal(signal.SIGTERM) if end == "signal" else getattr(host, end)()
+        assert host.machine.processes == []
+        host.restart()
+        world.run_for(1)
+        assert len(host.machine.processes) == 2
+        assert not world.logged
+
+
+def test_a_pause_of_a_program_freezes_its_children():
+    with World(isolated=True) as world:
+        host = host_of(world, SERVER)
+        world.run_for(0.5)
+        with host.pause():
+            world.run_for(5)
+            assert host.path("ticks").read_text() == "x"
+        world.run_for(0.5)
+        assert host.path("ticks").read_text() == "xx"
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        "subprocess.run([sys.executable, '-c', 'import app; app.fail()'])",
+        "multiprocessing.get_context('spawn').Process(target=fail).start()",
+    ],
+)
+def test_only_a_failed_assertion_of_a_child_fails_the_run(start):
+    source = "def fail():\n    {}\nif __name__ == '__main__':\n    " + start
+    (logged,) = run(source.format("1 / 0")).logged
+    assert "child 1" in logged.text and "ZeroDivisionError" in logged.error
+    with pytest.raises(NodeFailed, match=r"child 1 .*AssertionError: lost"):
+        run(source.format("assert False, 'lost'"))
+
+
+def test_a_failure_lists_each_child_under_its_host():
+    with pytest.raises(NotReached) as caught, World(isolated=True) as world:
+        host_of(world, "if __name__ == '__main__': subprocess.run([sys.executable, '-c', '{}[1]'])\n" + SERVER)
+        world.run_until(lambda: False, within=1)
+    lines = caught.value.__notes__[1].splitlines()
+    assert lines[1] == "  app: running"
+    assert lines[3].startswith("    child 1 (python -c): exited with status 1")
+    assert "KeyError: 1" in lines[4]
+    assert lines[5] == "    child 2 (SpawnProcess-1): running"
+    assert lines[6].startswith("      main thread waits at") and lines[6].endswith("in serve")
+
+
+@pytest.mark.parametrize(
+    ("source", "remedy"),
+    [
+        ("subprocess.run('true', shell=True)", "sys.executable"),
+        ("subprocess.run([sys.executable, '-i'])", "-c CODE"),
+        ("subprocess.run([sys.executable, '-c', ''], preexec_fn=print)", "start_new_session"),
+        ("multiprocessing.get_context('fork').Process(target=print).start()", "'spawn'"),
+        ("os.fork()", "'spawn'"),
+    ],
+)
+def test_what_would_escape_is_refused_with_a_remedy(source, remedy):
+    with pytest.raises(NodeFailed, match=f"NotSimulated.*{remedy}"):
+        run(source)
+
+
+@pytest.mark.parametrize("start", ["subprocess.run([sys.executable])", "multiprocessing.get_context('spawn').Pool(1)"])
+def test_a_child_needs_an_isolated_world(start):
+    with pytest.raises(NodeFailed, match=r"NotSimulated.*isolated=True"), World() as world:
+        host_of(world, start)
+        world.run_for(1)
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="fork is no longer the default")
+def test_the_default_fork_becomes_spawn_and_says_so():
+    (warning,) = run("if __name__ == '__main__': multiprocessing.Pool(2).map(abs, [1])").warnings
+    assert "'spawn'" in warning
+    with pytest.raises(NodeFailed, match=r"NotSimulated.*top level"):
+        run("multiprocessing.Process(target=lambda: None).start()")
+    with pytest.raises(NodeFailed, match=r"NotSimulated.*__main__"):
+        run("multiprocessing.Process(target=print).start()")
+
+
+def test_a_loop_that_polls_a_child_lets_it_run():
+    run("child = subprocess.Popen([sys.executable, '-c', ''])\nwhile child.poll() is None: pass")
+
+
+@pytest.mark.parametrize("is_isolated", [True, False])
+def test_a_killed_program_leaves_nothing_in_the_real_dev_shm(is_isolated):
+    names = []
+
+    def hold():
+        lock = multiprocessing.get_context("spawn").Lock()
+        memory = SharedMemory(create=True, size=1)
+        names.extend([f"sem.{(lock._semlock.name or '').lstrip('/')}", memory.name])
+        time.sleep(10)
+
+    with World(isolated=is_isolated) as world:
+        host = world.host("app", hold)
+        world.run_for(1)
+        host.kill()
+    assert [Path("/dev/shm", name).exists() for name in names] == [False, False]
+
+
+def test_a_real_wait_of_a_main_thread_ends_with_its_line(monkeypatch):
+    monkeypatch.setattr(scheduler, "STUCK_S", 0.4)
+    monkeypatch.setattr(sys, "gettrace", lambda: None)  # coverage.py would count as a debugger
+    readable, writable = os.pipe()  # the test's, and so real
+    with pytest.raises(NodeFailed, match=r"main thread, at .*has waited") as caught:
+        run(f"import io\nio.FileIO({readable}, closefd=False).read(1)")
+    assert "app.py:3" in str(caught.value)
+    os.close(readable)
+    os.close(writable)
