@@ -43,7 +43,7 @@ def run(seed):
 
 
 def fill_project(certificates):
-    shutil.copy(PROGRAMS / f"with_{name}.py", "app.py")
+    shutil.copy(PROGRAMS / f"with_{STACKS[name].program or name}.py", "app.py")
     shutil.copy(PROGRAMS / "browser.py", ".")
     for certificate in certificates:
         shutil.copy(certificate, ".")

@@ -11,6 +11,7 @@ class Stack(NamedTuple):
     needs: str  # a module
     add_hosts: Callable[[sim.World], None]
     is_isolated: bool = True
+    program: str = ""  # if it is not named after the stack
 
 
 def scripts(*roles):
@@ -21,10 +22,10 @@ def scripts(*roles):
     return add_hosts
 
 
-def served(command, client="browser.py"):
+def served(command, client="browser.py", *, restart=False):
     def add_hosts(world):
         main, *args = command.split()
-        world.host("server", main, args=args)
+        world.host("server", main, args=args, restart=restart)
         world.host("client", client)
 
     return add_hosts
@@ -49,10 +50,15 @@ WORKERS = {
 }
 STACKS = {
     "apscheduler": Stack("apscheduler", scripts("server")),
+    "daphne": Stack("daphne", served("daphne --bind=0.0.0.0 app:app"), program="workers"),
     "dbos": Stack("dbos", scripts("server")),
     "diskcache": Stack("diskcache", scripts("server")),
     "django": Stack("django", served("app.py")),
     "huey": Stack("huey", huey),
+    # Hypercorn exits if one of its workers is killed.
+    "hypercorn": Stack(
+        "hypercorn", served("hypercorn app:app --bind=0.0.0.0:8000 --workers=2", restart=True), program="workers"
+    ),
     "logging": Stack("filelock", scripts("one", "other")),
     "loguru": Stack("loguru", scripts("one", "other")),
     "moto": Stack("moto", served("moto.server --host=0.0.0.0 --port=8000", "app.py")),
@@ -61,6 +67,8 @@ STACKS = {
     "schedule": Stack("schedule", scripts("server")),
     "sqlalchemy": Stack("aiosqlite", scripts("server")),
     "tortoise": Stack("tortoise", served("uvicorn app:app --host=0.0.0.0")),
+    "trio": Stack("trio", scripts("server", "client")),
+    "uvicorn": Stack("uvicorn", served("uvicorn app:app --host=0.0.0.0 --workers=2"), program="workers"),
     "waitress": Stack("waitress", served("waitress --port=8000 app:app")),
     **{name: Stack(name, partial(on_redis, command)) for name, command in WORKERS.items()},
     # These also cover worlds that have only ``disks=True``.

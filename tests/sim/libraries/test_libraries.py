@@ -63,9 +63,6 @@ REFUSED = [
     ("grpc", "import grpc; grpc.insecure_channel('app:50051')", "grpclib"),
     ("grpc", "import grpc; grpc.aio.server()", "grpclib"),
     ("grpc", "import grpc; grpc.aio.insecure_channel('app:50051')", "grpclib"),
-    ("trio", "import trio; trio.run(trio.sleep, 1)", "asyncio"),
-    ("twisted", "from twisted.internet import reactor; reactor.run()", "asyncio"),
-    ("twisted", "from twisted.internet import protocol, reactor; reactor.listenTCP(80, protocol.Factory())", "asyncio"),
     ("gevent", "import gevent.socket; gevent.socket.socket()", "threads"),
 ]
 IN_BOTH_KINDS_OF_WORLD = """
@@ -92,6 +89,22 @@ def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, prog
     command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, *(["app.py"] if is_script else program)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert len(re.findall(f"refused: NotSimulated.*{remedy}", done.stdout)) == 2, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "script"),
+    [
+        ("trio", "import trio; trio.run(trio.sleep, 0.1)"),
+        ("twisted", "from twisted.internet import reactor; reactor.callLater(0.1, reactor.stop); reactor.run()"),
+    ],
+)
+def test_a_loop_with_globals_is_refused_only_without_isolation(package, script, tmp_path):
+    need(package)
+    (tmp_path / "app.py").write_text(script)
+    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, "app.py"]
+    refusals = re.findall("refused: .*", subprocess.check_output(command, cwd=tmp_path, text=True))
+    assert len(refusals) == 1 and "isolated=True" in refusals[0]
 
 
 @pytest.mark.slow
