@@ -70,6 +70,7 @@ class _Host:
         self.connections: weakref.WeakSet[FolderConnection] = weakref.WeakSet()
         self.has_ended = False  # with the program
         self.edits = folder_locks.EditLock()
+        self.published: Admission | None = None  # for other simulated processes, which have no socket to ask at
         self._turn = asyncio.Lock()  # for one start or stop at a time
         self._node: Node | None = None
         self._running = AsyncExitStack()
@@ -96,6 +97,8 @@ class _Host:
                 running.push_async_callback(ControlSocket.of(node)._finish_commands)
             except (BlockingIOError, StorageInUse):
                 return False
+            if SIMULATED.get() is not None:
+                self.published = Admission.of(await node_requests.Admission().answer(node))
             self._node = node
             self._running = running.pop_all()
             return True
@@ -107,6 +110,7 @@ class _Host:
 
     async def _stop(self) -> None:
         self._node = None
+        self.published = None
         await self._running.aclose()
 
 
@@ -196,9 +200,12 @@ class SharedFolder:
             if (own := await hosts.get().call(host.admission)) is not None:
                 return own
         if SIMULATED.get() is not None:
+            for neighbour in self._neighbours():
+                if neighbour.published is not None:
+                    return neighbour.published
             raise MeshUnreachable(
-                f"another node uses the data directory {self._path()}. In the simulator, only the clients of one "
-                "process share a directory: give each process its own, or connect it with join=…"
+                f"another node uses the data directory {self._path()}. In the simulator, only clients with node=True "
+                "share a directory: use such a client there too, or connect this one with join=…"
             )
         return await offloaded(env, partial(ask_directory, self._path()))
 
@@ -226,8 +233,12 @@ class SharedFolder:
 
     def editing(self, timeout_s: float) -> AbstractContextManager[None]:
         """Return a block that excludes the edits of all other threads and processes."""
-        directory = self._path() if SIMULATED.get() is None else None
+        directory = self._path() if SIMULATED.get() is None else lambda: [host.edits for host in self._neighbours()]
         return _HOSTS.get().host_of(self._key()).edits.held(directory, timeout_s)
+
+    def _neighbours(self) -> list[_Host]:
+        """Return this directory's host in each other simulated process of the machine."""
+        return [hosts.host_of(self._key()) for hosts in _HOSTS.of_neighbours()]
 
     def _key(self) -> str:
         return os.path.realpath(self._path())

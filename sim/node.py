@@ -557,6 +557,10 @@ class _OwnNodes:
         self.suite = world.suite
         self.locals = process.locals
         self.on_node = on_node
+        self._process = process
+
+    def neighbours(self) -> list[dict[object, Any]]:
+        return [other.locals for other in self._process.machine.processes if other is not self._process]
 
     def new_env(self) -> SimEnv:
         owner = OWNER.get()

@@ -20,6 +20,9 @@ class SimulatedProcess(Protocol):
     def new_env(self) -> Env:
         """The clock, network and disk for a node or client that starts on the running loop."""
 
+    def neighbours(self) -> list[dict[object, Any]]:
+        """The ``locals`` of the other processes that run on its machine."""
+
     def on_node(self, node: Any, *, has_started: bool) -> None:
         """A node with such an ``Env`` begins to start, or has started."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -35,20 +35,24 @@ class EditLock:
     def __init__(self) -> None:
         self._threads = threading.RLock()
         self._is_open = False
+        self._wanted_since: float | None = None  # while a simulated process waits for it
 
     @contextmanager
-    def held(self, directory: Path | None, timeout_s: float) -> Iterator[None]:
-        """Without ``directory``, it excludes only this process's threads. Raises ``TimeoutError``."""
+    def held(self, directory: Path | Callable[[], list[EditLock]], timeout_s: float) -> Iterator[None]:
+        """In the simulator, ``directory`` returns the locks of the other processes. Raises ``TimeoutError``."""
         deadline = time.monotonic() + timeout_s
         with ExitStack() as held:
             try:
                 if not self._threads.acquire(timeout=timeout_s):
                     raise BlockingIOError
                 held.callback(self._threads.release)
-                if directory is not None and not self._is_open:
-                    # A waiting process holds the first lock, so one that edits in a loop cannot overtake it.
-                    with _locked(directory / NEXT_EDIT, deadline):
-                        held.enter_context(_locked(directory / EDIT, deadline))
+                if not self._is_open:
+                    if isinstance(directory, Path):
+                        # A waiting process holds the first lock, so one that edits in a loop cannot overtake it.
+                        with _locked(directory / NEXT_EDIT, deadline):
+                            held.enter_context(_locked(directory / EDIT, deadline))
+                    else:
+                        self._wait_for(directory, deadline)
                     self._is_open = True
                     held.callback(setattr, self, "_is_open", False)
             except BlockingIOError:
@@ -57,6 +61,19 @@ class EditLock:
                     "Keep the block of an edit short, and use save() for a dialog"
                 ) from None
             yield
+
+    def _wait_for(self, others: Callable[[], list[EditLock]], deadline: float) -> None:
+        """Wait until no other lock is open, or has been wanted for longer. Simulated processes run one at a time."""
+        if not others():
+            return
+        since = self._wanted_since = time.monotonic()
+        try:
+            while any(other._is_open or (other._wanted_since or since) < since for other in others()):
+                if time.monotonic() >= deadline:
+                    raise BlockingIOError
+                time.sleep(POLL_S)
+        finally:
+            self._wanted_since = None
 
 
 @contextmanager
