@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from sim.base.errors import NotSimulated
+from sim.machine.machine import Process
 from sim.process.children import Child, Family
 from sim.process.interpreter import parse_command
 from sim.process.pids import PIDS
@@ -65,7 +66,7 @@ def _fork_exec(
         numbers |= {descriptor.number for descriptor in scheduler.loop.kernels.table() if descriptor.is_inheritable}
     files = _inherited_files(scheduler, (stdin, stdout, stderr), sorted(numbers))
     variables = dict(os.environ) if lines is None else dict(line.split("=", 1) for line in lines)
-    child = Child(scheduler, command, variables, directory, files).process
+    child: Process = Child(scheduler, command, variables, directory, files).process
     if is_new_session or group == 0:
         child.group = child.pid
     elif group > 0:

@@ -13,6 +13,7 @@ import weakref
 from concurrent.futures import process as executors
 from functools import partial
 from multiprocessing import connection, context, heap, managers, pool, process, resource_sharer, util
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
@@ -63,6 +64,7 @@ def separate_state(scheduler: Scheduler) -> None:
     inherited = vars(process.current_process())["_config"]
     main = _MainProcess({name: inherited[name] for name in ("authkey", "semprefix")})
     assign(process, _current_process=main, _parent_process=None, _children=set(), _process_counter=itertools.count(1))
+    assign(process, ORIGINAL_DIR=str(Path.cwd()))  # what "" in ``sys.path`` means to a child
     assign(util, _finalizer_registry={}, _finalizer_counter=itertools.count(FIRST_FINALIZER), _exiting=False)
     assign(util, _afterfork_registry=weakref.WeakValueDictionary())
     assign(context, _tls=threading.local())  # all main threads are one real thread

@@ -87,8 +87,7 @@ def _prepare(scheduler: Scheduler, original: Function, name: str) -> Any:
     if own is None or own.shares_main:  # the child would run the test again
         data.pop("init_main_from_name", None)
         data.pop("init_main_from_path", None)
-    data["orig_dir"] = None  # the real one is in a global of all processes
-    return {key: value for key, value in data.items() if value is not None}
+    return data
 
 
 @isolated_stand_in(process.BaseProcess, "_bootstrap")

@@ -80,13 +80,16 @@ class OpenFile(Waitable):
 
     def on_change(self) -> None:
         """Notify the event loops and threads that wait for it."""
-        for descriptor in self.descriptors:
+        for descriptor in self.descriptors if len(self.descriptors) == 1 else self._in_order_of_waking():
             if descriptor.reader is not None:
                 descriptor.reader.poll()
             if descriptor.writer is not None:
                 descriptor.writer.poll()
         if self.waiting:
             self.wake_waiting()
+
+    def _in_order_of_waking(self) -> list[Descriptor]:
+        return [*self.descriptors]
 
     def finish_ready_calls(self) -> None:
         """On Linux, a call that a shutdown or data has woken completes, even if its thread runs only after a close."""
