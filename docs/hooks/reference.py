@@ -149,6 +149,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         "reference/settings.md": _settings,
         "reference/errors.md": _errors,
         "reference/metrics.md": _metrics,
+        "reference/simulator.md": _differences_from_linux,
     }
     if (generate := generators.get(page.file.src_uri)) is None:
         return markdown
@@ -157,6 +158,12 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     if count != 1:
         raise LookupError(f"{page.file.src_uri} needs one line that matches {PLACEHOLDER.pattern}")
     return markdown
+
+
+def _differences_from_linux() -> Iterator[str]:
+    """The list by which CPython's tests are judged, without the names of their cases."""
+    table = Path(__file__).parents[2] / "tests/sim/cpython/differences.md"
+    yield re.sub(" <!--.*-->", "", table.read_text(encoding="utf-8"))
 
 
 # -- names -------------------------------------------------------------------------------------------------------------
