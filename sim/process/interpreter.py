@@ -47,7 +47,9 @@ class Command(NamedTuple):
         if self.kind == "module":
             vars(runpy)["_run_module_as_main"](self.target)
         elif self.kind == "code":
-            exec(compile(self.target, "<string>", "exec", dont_inherit=True), vars(sys.modules["__main__"]))
+            # The line that starts a child of ``multiprocessing`` is not the app's, so no fault should target it.
+            name = "<frozen multiprocessing>" if "--multiprocessing-fork" in self.arguments else "<string>"
+            exec(compile(self.target, name, "exec", dont_inherit=True), vars(sys.modules["__main__"]))
         else:
             exec(compile(sys.stdin.read(), "<stdin>", "exec", dont_inherit=True), vars(sys.modules["__main__"]))
 

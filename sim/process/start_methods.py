@@ -28,6 +28,8 @@ _WARNING = "not simulated: fork. Children start as with 'spawn', and see no chan
 
 
 class _InsteadOfFork(context.SpawnProcess):
+    _start_method = None  # type: ignore[assignment]  # its own children get the default too
+
     @staticmethod
     def _Popen(child: Any) -> Any:
         if REPLACEMENTS.running is not None:
@@ -42,13 +44,14 @@ class _InsteadOfFork(context.SpawnProcess):
 
 
 class _ContextInsteadOfFork(context.SpawnContext):
+    _name = "fork"  # ``get_start_method()`` returns what it does on Linux
     Process = _InsteadOfFork
 
 
 _DEFAULT: Any = vars(context)["_default_context"]
-_IS_FORK_THE_DEFAULT = _DEFAULT._default_context.get_start_method() == "fork"
 OWN_DEFAULTS[_DEFAULT, "_actual_context"] = None
-OWN_DEFAULTS[_DEFAULT, "_default_context"] = _ContextInsteadOfFork() if _IS_FORK_THE_DEFAULT else context.SpawnContext()
+if _DEFAULT._default_context.get_start_method() == "fork":
+    OWN_DEFAULTS[_DEFAULT, "_default_context"] = _ContextInsteadOfFork()
 
 
 @stand_in(popen_forkserver, "Popen")
@@ -83,6 +86,8 @@ def _prepare(scheduler: Scheduler, original: Function, name: str) -> Any:
             "children again: put that code under `if __name__ == '__main__':`"
         )
     data = original(name)
+    if isinstance(_DEFAULT._actual_context, _ContextInsteadOfFork):
+        del data["start_method"]  # the child would take it for a "fork" that the program has asked for
     own = own_globals(scheduler)
     if own is None or own.shares_main:  # the child would run the test again
         data.pop("init_main_from_name", None)

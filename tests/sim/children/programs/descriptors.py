@@ -54,7 +54,7 @@ with subprocess.Popen([sys.executable, "-c", RECEIVER, str(far.fileno())], pass_
     socket.send_fds(near, [b"x"], [writable, server.fileno()])
     os.close(writable)
     server.close()
-    with open(readable, "rb") as pipe, copy.makefile("rb") as stream:
+    with os.fdopen(readable, "rb") as pipe, copy.makefile("rb") as stream:
         print(pipe.read(), stream.read())
 
 with socket.socket(socket.AF_UNIX) as local, socket.socket(socket.AF_UNIX) as caller:

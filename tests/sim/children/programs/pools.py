@@ -20,6 +20,7 @@ def die():
 
 
 if __name__ == "__main__":
+    print(multiprocessing.get_start_method())
     with multiprocessing.Pool(2) as pool:
         print(pool.map(square, range(6)), pool.apply(time.sleep, (0.01,)), CALLS)
     with ProcessPoolExecutor(2) as executor:
