@@ -37,7 +37,13 @@ print(outcome(server.recv, 1), server.getsockopt(socket.IPPROTO_TCP, socket.TCP_
 readable, writable = os.pipe()
 threading.Timer(0.01, os.write, [writable, b"late"]).start()
 print(os.read(readable, 9))
-with select.epoll() as epoll:
+
+
+class Loop:
+    poller = select.epoll  # as in pyftpdlib
+
+
+with Loop().poller() as epoll:
     epoll.register(writable, select.EPOLLOUT | select.EPOLLONESHOT)
     print(outcome(epoll.register, writable), len(epoll.poll(0)), len(epoll.poll(0)))
 
