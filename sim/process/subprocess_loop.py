@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+from multiprocessing.process import BaseProcess
 from typing import Any
 
 from sim.base.errors import NotSimulated
@@ -25,6 +26,13 @@ def _new_subprocess(scheduler: Scheduler, original: Function, /, *args: Any, **o
         raise NotSimulated(NO_SUBPROCESS)
     separate_state(scheduler)
     original(*args, **options)
+
+
+if os.name != "posix":
+
+    @stand_in(BaseProcess, "start")
+    def _refuse_child(*_: object) -> None:
+        raise NotSimulated(NO_SUBPROCESS)
 
 
 class SubprocessLoop(IsolatedLoop):
