@@ -1,0 +1,27 @@
+"""Threads use the queues and locks of `multiprocessing`, and `run_in_executor` still takes a closure."""
+
+import asyncio
+import concurrent.futures
+import multiprocessing
+import threading
+
+from gossamer.sim import World
+
+
+def program():
+    async def in_a_pool():
+        return await asyncio.get_running_loop().run_in_executor(concurrent.futures.ProcessPoolExecutor(), lambda: 2)
+
+    queue = multiprocessing.Queue()
+    lock = multiprocessing.Lock()
+    lock.acquire()
+    threading.Timer(1, queue.put, [1]).start()
+    threading.Timer(2, lock.release).start()
+    return queue.get(), lock.acquire(timeout=0.5), lock.acquire(), asyncio.run(in_a_pool())
+
+
+results = []
+with World(seed=1, isolated=True) as world:
+    world.host("app", lambda: results.append(program()))
+    world.run_until(lambda: results, within=30)
+assert results == [(1, False, True, 2)], results
