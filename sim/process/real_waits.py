@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Any
 
 from sim.process import scheduler as scheduling
-from sim.process.scheduler import Scheduler, is_debugged, real_wait_error
+from sim.process.scheduler import Scheduler, is_debugged, line_outside_simulator, real_wait_error
 
 CHECKS = 4  # during the time that one turn may take
 _CLOCK_MONOTONIC = 1
@@ -44,7 +44,7 @@ class _Watchdog:
         self._step = step
         if self._checks >= CHECKS and frame is not None:
             self._checks = 0
-            raise real_wait_error(f"a main thread, at {frame.f_code.co_filename}:{frame.f_lineno},")
+            raise real_wait_error(f"a main thread, at {line_outside_simulator(frame)},")
 
 
 def watch_real_waits() -> Callable[[], None]:

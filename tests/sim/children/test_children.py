@@ -158,7 +158,7 @@ def test_a_real_wait_of_a_main_thread_ends_with_its_line(monkeypatch):
     monkeypatch.setattr(sys, "gettrace", lambda: None)  # coverage.py would count as a debugger
     readable, writable = os.pipe()  # the test's, and so real
     with pytest.raises(NodeFailed, match=r"main thread, at .*has waited") as caught:
-        run(f"import io\nio.FileIO({readable}, closefd=False).read(1)")
-    assert "app.py:3" in str(caught.value)
+        run(f"os.read({readable}, 1)")
+    assert "app.py:2, has waited" in str(caught.value)
     os.close(readable)
     os.close(writable)
