@@ -17,7 +17,7 @@ def program():
     lock.acquire()
     threading.Timer(1, queue.put, [1]).start()
     threading.Timer(2, lock.release).start()
-    return queue.get(), lock.acquire(timeout=0.5), lock.acquire(), asyncio.run(in_a_pool())
+    return queue.get(timeout=5), lock.acquire(timeout=0.5), lock.acquire(), asyncio.run(in_a_pool())
 
 
 results = []
