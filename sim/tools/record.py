@@ -18,6 +18,7 @@ from sim.base.faults import Fault
 from sim.base.trace import mark
 from sim.chaos.awaits import describe_waits
 from sim.extensions import modules_named
+from sim.host import Host
 from sim.machine.env import SimEnv
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
@@ -102,7 +103,11 @@ class Recorder:
     def _on_fault(self, fault: Fault, _: Trouble, kind: str, text: str) -> None:
         for node in self._world.nodes:
             if kind in OF_A_PROCESS and node.name == text.partition(" ")[0] and node.process is not None:
-                self.waits[fault] = describe_waits(node.process, self._world.scheduler)
+                process = node.process
+                for child in node._family.running if isinstance(node, Host) else ():
+                    if f"({child.name})" in text:
+                        process = child.process
+                self.waits[fault] = describe_waits(process, self._world.scheduler)
 
     def _on_node(self, _: None, runtime: Runtime, *args: object, **options: object) -> None:
         if machine := machine_of(runtime.env):

@@ -36,6 +36,7 @@ MESSAGES_MAX = 400_000  # the page shows how many were left out
 MESSAGES = ("write", "message", "upkeep", "datagram", "http", "sql", "redis")  # kinds, as the page numbers them
 UPKEEP = frozenset({"upkeep", "datagram", "fact", "commit", "open"})
 _LIFE_KINDS = ("crash", "kill", "life")
+_OF_A_CHILD = re.compile(r" \(child \d+\)")  # in the text of a fault
 _LIVES = frozenset({"start", "crash", "kill", "exit", "pause", "resume"})
 
 
@@ -208,7 +209,7 @@ def _name_faults(
     texts: _TextTable,
     recorder: Recorder,
 ) -> None:
-    """Put the place in the source into the rows of crashes, kills and pauses, and add rows for connections."""
+    """Put the place in the source into the rows of crashes, kills and pauses, and add rows for other faults."""
     words = list(texts.numbers)
     rows = {(row.at, row.node, words[row.text].partition(" ")[0]): row for row in events if row.kind in _LIFE_KINDS}
     for fault in faults:
@@ -220,7 +221,9 @@ def _name_faults(
         elif waits := recorder.waits.get(fault):
             text += f", while it waited at {waits}"
         row = rows.get((at, node, fault.kind))
-        if fault.kind in OF_A_PROCESS and row is not None:
+        if _OF_A_CHILD.search(fault.text):
+            events.append(_EventRow(at, "kill" if fault.kind == "kill" else "fault", node, texts.number(text)))
+        elif fault.kind in OF_A_PROCESS and row is not None:
             row.text = texts.number(text)
         elif fault.kind in (*OF_CONNECTIONS, "sigterm") and fault.fired:
             events.append(_EventRow(at, "fault", node, texts.number(text)))
@@ -324,6 +327,8 @@ def _parse_trace(
             if what in _LIVES:
                 lives[node].append([at, what])
                 kind = what if what in ("crash", "kill") else "life"
+            elif what == "child":
+                kind = "life"
             elif " commit " in text:
                 kind = "commit"
             else:

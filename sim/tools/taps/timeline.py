@@ -14,8 +14,10 @@ from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
+from sim.base.occurrence import OWNER
 from sim.loop.loop import SimLoop
 from sim.machine.machine import current_machine
+from sim.process.children import child_of
 
 EVENTS_MAX: Final = 200_000  # older events are dropped
 TEXT_CHARS_MAX: Final = 4000  # enough for a traceback
@@ -53,6 +55,8 @@ class Timeline(ExitStack):
         self.count = 0  # includes the events that were dropped
 
     def add(self, kind: str, text: str, machine: str = "") -> TimelineEvent:
+        if not machine and (child := child_of(OWNER.get())) is not None:
+            text = f"[{child.name}] {text}"
         event = TimelineEvent(self.loop.now, kind, machine or current_machine(), shorten(text, TEXT_CHARS_MAX))
         self.events.append(event)
         self.count += 1
