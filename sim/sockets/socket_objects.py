@@ -322,6 +322,7 @@ def redirecting(name: str, original: Any) -> Any:
         return original(sock, *args, **options) if state is None else own(state, *args, **options)
 
     method.__name__ = name
+    method.__code__ = method.__code__.replace(co_name=name)  # threads are switched after calls of known names
     return method
 
 
