@@ -50,7 +50,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="children are simulated as on Linux")
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))])
 def test_every_edit_of_two_workers_counts_although_the_host_is_killed(seed, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("app.py").write_text(APP)

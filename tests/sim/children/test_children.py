@@ -133,7 +133,8 @@ def test_the_default_fork_becomes_spawn_and_says_so():
 
 
 def test_a_loop_that_polls_a_child_lets_it_run():
-    run("child = subprocess.Popen([sys.executable, '-c', ''])\nwhile child.poll() is None: pass")
+    world = run("child = subprocess.Popen([sys.executable, '-c', ''])\nwhile child.poll() is None: pass")
+    assert world.named("app").exit_code == 0
 
 
 @pytest.mark.parametrize("is_isolated", [True, False])
