@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from mesh.core.function_threads import KilledOnCancel
 from sim.process.scheduler import MainThread, OsThread, Scheduler
@@ -64,6 +64,7 @@ def _joining(original: Function) -> Function:
         if isinstance(joined, OsThread) and not joined.has_ended and thread is not threading.current_thread():
             if scheduler is None:
                 raise RuntimeError("a simulated thread runs only while time passes: wait with world.run_until(…)")
+            _stop_dropped_pool(scheduler, thread)
             caller = scheduler.caller()
             joined.joining[caller] = None
             caller.wait(lambda: joined.has_ended, timeout)
@@ -135,8 +136,8 @@ def join_all(scheduler: Scheduler) -> None:
     """Do what Python does when the main thread returns: shut down the pools, and join all non-daemon threads."""
     shutdown = _shutdown_of(scheduler)
     shutdown.refuses_work = is_isolated(scheduler)
-    for pool in [*_pools(scheduler)]:
-        pool.shutdown()
+    for reference, own in [*_pools(scheduler).items()]:
+        (reference() or own).shutdown()
     shutdown.main_has_ended.set()
     while awaited := [thread for thread in threading.enumerate()[1:] if not thread.daemon]:
         awaited[0].join()
@@ -166,30 +167,45 @@ def number_future(scheduler: Scheduler, future: Any) -> Any:
     return future
 
 
-def _pools(scheduler: Scheduler) -> dict[ThreadPoolExecutor, ThreadPoolExecutor]:
-    pools: dict[ThreadPoolExecutor, ThreadPoolExecutor] = scheduler.locals.setdefault(_pools, {})
+def _pools(scheduler: Scheduler) -> dict[ref[ThreadPoolExecutor], ThreadPoolExecutor]:
+    """Return the calling process's copy of each pool that it has used."""
+    pools: dict[ref[ThreadPoolExecutor], ThreadPoolExecutor] = scheduler.locals.setdefault(_pools, {})
     return pools
+
+
+def _stop_dropped_pool(scheduler: Scheduler, joined: threading.Thread) -> None:
+    """End the workers of a pool that nothing refers to. Doing so at the drop would depend on the garbage collector."""
+    for reference, own in [*_pools(scheduler).items()]:
+        if reference() is None and joined in own._threads:
+            own.shutdown(wait=False)
 
 
 def _own(scheduler: Scheduler, pool: ThreadPoolExecutor) -> ThreadPoolExecutor:
     """The calling process's copy of ``pool``. One in a library's global would share its threads among machines."""
     pools = _pools(scheduler)
-    if pool not in pools:
-        own = pools[pool] = ThreadPoolExecutor(pool._max_workers, pool._thread_name_prefix or "")
+    if vars(pool).get("_is_copy"):
+        return pool
+    if ref(pool) not in pools:
+        own = pools[ref(pool)] = ThreadPoolExecutor(pool._max_workers, pool._thread_name_prefix or "")
         for name in vars(pool).keys() & {"_initializer", "_initargs", "_create_worker_context", "_shutdown"}:
             setattr(own, name, getattr(pool, name))
-        vars(own)["_threads"] = _Workers()
+        vars(own).update(_threads=_Workers(), _is_copy=True)
         if pool in scheduler.locals.get(_new_pool, ()):
             _show_threads(scheduler, pool, own)
-    return pools[pool]
+    return pools[ref(pool)]
 
 
 def _show_threads(scheduler: Scheduler, pool: Any, own: Any) -> None:
     """Let the process that has created a pool find the workers in it, as code that joins or counts them expects."""
-    if scheduler.process is not None:
-        unused = pool._threads
-        pool._threads = own._threads
-        scheduler.process.on_end[lambda _: setattr(pool, "_threads", unused)] = None
+    assert scheduler.process is not None
+    reference = ref(pool)
+
+    def hide(_: object) -> None:
+        if (shared := reference()) is not None:
+            shared._threads = set()
+
+    pool._threads = own._threads
+    scheduler.process.on_end[hide] = None
 
 
 @stand_in(ThreadPoolExecutor, "__init__")
