@@ -83,7 +83,7 @@ def test_a_process_has_the_same_name_in_a_swarm_and_in_its_replay(monkeypatch):
 
 
 def test_a_refused_subprocess_names_the_options_of_reloaders():
-    with pytest.raises(NodeFailed, match="--noreload"), World(isolated=True) as world:
+    with pytest.raises(NodeFailed, match="--noreload"), World() as world:
         world.host("web", lambda: subprocess.run([sys.executable, "-V"], check=True))
 
 
