@@ -23,6 +23,7 @@ class Command(NamedTuple):
     target: str
     arguments: Sequence[str]
     switches: str
+    line: Sequence[str]  # all that follows ``python``
 
     @property
     def title(self) -> str:
@@ -70,6 +71,6 @@ def parse_command(arguments: Sequence[str]) -> Command:
             raise NotSimulated(f"python {given} is not simulated: start a child with a script, -m MODULE or -c CODE")
         value = letters[1:] or rest.pop(0)
         if letters[0] in "cm":
-            return Command("code" if letters[0] == "c" else "module", value, rest, switches)
+            return Command("code" if letters[0] == "c" else "module", value, rest, switches, arguments)
     target = rest.pop(0) if rest else ""
-    return Command("input" if target in ("", "-") else "script", target, rest, switches)
+    return Command("input" if target in ("", "-") else "script", target, rest, switches, arguments)

@@ -23,6 +23,7 @@ async def talk():
 
 print(python("import sys; sys.stdout.write(sys.stdin.read().upper())", input=b"x" * 300_000))
 print(python("print(open('/dev/stdin').read())", input=b"by name"))
+print(Path(sys.orig_argv[1]).name, python("import sys; print(sys.orig_argv[1])"))
 print(python("1 / 0"), python("raise SystemExit(259)"), python("raise SystemExit('why')"))
 print(python("import os; print(os.environ['A'], 'HOME' in os.environ)", env={"A": "b"}))
 print(python(f"import os; print(os.getppid() == {os.getpid()})"))
