@@ -52,7 +52,6 @@ def test_no_false_alarm_and_equal_traces_in_any_order_of_seeds(name, count, tmp_
 REFUSED = [
     ("gunicorn", ["gunicorn", "wsgiref.simple_server:demo_app"], "waitress"),
     ("celery", ["celery", "--broker=redis://redis", "worker"], "--pool=solo"),
-    ("dramatiq", ["dramatiq", "app"], "dramatiq.Worker"),
     (
         "rq",
         "import fakeredis, rq; queue = rq.Queue(connection=fakeredis.FakeRedis()); queue.enqueue(print)\n"
@@ -93,16 +92,18 @@ def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, prog
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("package", "script"),
+    ("package", "program"),
     [
+        ("dramatiq", ["dramatiq", "app", "--processes=2"]),
         ("trio", "import trio; trio.run(trio.sleep, 0.1)"),
         ("twisted", "from twisted.internet import reactor; reactor.callLater(0.1, reactor.stop); reactor.run()"),
     ],
 )
-def test_a_loop_with_globals_is_refused_only_without_isolation(package, script, tmp_path):
+def test_what_needs_a_whole_process_is_refused_only_without_isolation(package, program, tmp_path):
     need(package)
-    (tmp_path / "app.py").write_text(script)
-    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, "app.py"]
+    is_script = isinstance(program, str)
+    (tmp_path / "app.py").write_text(program if is_script else "")
+    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, *(["app.py"] if is_script else program)]
     refusals = re.findall("refused: .*", subprocess.check_output(command, cwd=tmp_path, text=True))
     assert len(refusals) == 1 and "isolated=True" in refusals[0]
 
