@@ -139,19 +139,24 @@ def test_a_loop_that_polls_a_child_lets_it_run():
 
 @pytest.mark.parametrize("is_isolated", [True, False])
 def test_a_killed_program_leaves_nothing_in_the_real_dev_shm(is_isolated):
-    names = []
+    held = []
 
     def hold():
-        lock = multiprocessing.get_context("spawn").Lock()
-        memory = SharedMemory(create=True, size=1)
-        names.extend([f"sem.{(lock._semlock.name or '').lstrip('/')}", memory.name])
+        held.extend([multiprocessing.get_context("spawn").Lock(), SharedMemory(create=True, size=1)])
         time.sleep(10)
 
+    def real_mappings():
+        return {line for line in Path("/proc/self/maps").read_text().splitlines() if "/dev/shm/" in line}
+
+    before = real_mappings()
     with World(isolated=is_isolated) as world:
         host = world.host("app", hold)
         world.run_for(1)
         host.kill()
-    assert [Path("/dev/shm", name).exists() for name in names] == [False, False]
+    _lock, memory = held
+    assert real_mappings() <= before
+    assert not Path("/dev/shm", memory.name).exists()
+    memory.close()
 
 
 def test_a_real_wait_of_a_main_thread_ends_with_its_line(monkeypatch):

@@ -70,7 +70,7 @@ def cases_of(group):
         for case in _flatten(unittest.defaultTestLoader.loadTestsFromModule(importlib.import_module(module))):
             kind = type(case).__name__
             if not OTHER_SYSTEMS.search(kind) and not OUTSIDE.search(_source_of(case)):
-                names.append(f"{module}.{kind}.{case._testMethodName}")
+                names.append(f"{module}.{kind}.{_method_of(case)}")
     return [*dict.fromkeys(names)]
 
 
@@ -79,9 +79,13 @@ def _flatten(suite):
         yield from _flatten(item) if isinstance(item, unittest.TestSuite) else [item]
 
 
+def _method_of(case):
+    return case.id().rpartition(".")[2]
+
+
 def _source_of(case):
     try:
-        return inspect.getsource(getattr(case, case._testMethodName))
+        return inspect.getsource(getattr(case, _method_of(case)))
     except (OSError, TypeError):
         return ""
 
