@@ -8,11 +8,15 @@ import gc
 import io
 import os
 import warnings
+from contextlib import suppress
 from typing import Any
 
+from sim.loop.redirect import copy_of
 from sim.sockets.connection import os_error
 from sim.sockets.descriptors import DescriptorTable, OpenFile
 from sim.sockets.real_files import RealFile
+
+_close = copy_of(os.close)
 
 
 class _Collector:
@@ -34,7 +38,11 @@ def close_for_finalizer(table: DescriptorTable, number: int) -> None:
     An object that only the garbage collector frees stays open until its process ends. A close wakes other threads, so
     the run would depend on the time of the collection.
     """
-    if not table.is_closed and not _Collector.is_running and (descriptor := table.find(number)) is not None:
+    if number in table.left_open:
+        table.left_open.remove(number)
+        with suppress(OSError):
+            _close(number)
+    elif not table.is_closed and not _Collector.is_running and (descriptor := table.find(number)) is not None:
         descriptor.close()
 
 
@@ -54,6 +62,10 @@ class RawFile(io.RawIOBase):
             raise os_error(errno.EBADF)
         return descriptor.file
 
+    @property
+    def _is_left_open(self) -> bool:
+        return self._number in self._table.left_open
+
     def fileno(self) -> int:
         if self.closed:
             raise ValueError("I/O operation on closed file")
@@ -66,6 +78,8 @@ class RawFile(io.RawIOBase):
         return "r" not in self.mode or "+" in self.mode
 
     def seekable(self) -> bool:
+        if self._is_left_open:
+            return False
         file = self._file()
         return isinstance(file, RealFile) and not file.is_pipe and not file.is_console
 
@@ -78,17 +92,17 @@ class RawFile(io.RawIOBase):
     def readinto(self, buffer: Any) -> int | None:
         view = memoryview(buffer).cast("B")
         try:
-            data = self._file().read(len(view))
+            data = os.read(self._number, len(view)) if self._is_left_open else self._file().read(len(view))
         except BlockingIOError:
             return None
         view[: len(data)] = data
         return len(data)
 
     def write(self, data: Any) -> int | None:
-        if self._table.is_closed:
+        if self._table.is_closed and not self._is_left_open:
             return memoryview(data).nbytes  # the buffer of an ended process is lost
         try:
-            return self._file().write(data)
+            return os.write(self._number, data) if self._is_left_open else self._file().write(data)
         except BlockingIOError:
             return None
 

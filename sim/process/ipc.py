@@ -10,14 +10,17 @@ import errno
 import os
 import tempfile
 import threading
+from contextlib import nullcontext
+from functools import partial
 from multiprocessing import connection, resource_tracker, synchronize
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from sim.base.errors import NotSimulated
 from sim.process.file_objects import close_for_finalizer
 from sim.process.scheduler import Scheduler
 from sim.process.shutdown import disarm_at_end
-from sim.process.stand_ins import STAND_INS, Function, stand_in
+from sim.process.stand_ins import STAND_INS, Function, is_isolated, stand_in
 from sim.sockets.connection import os_error
 from sim.sockets.descriptors import Waitable
 from sim.sockets.kernel import Kernel
@@ -132,11 +135,24 @@ def _track_nothing(*_: object) -> int:
 # -- shared memory -----------------------------------------------------------------------------------------------------
 
 
-@stand_in(_posixshmem, "shm_open")
-def _open_memory(scheduler: Scheduler, original: Function, path: str, flags: int, mode: int = 0o777) -> int:
-    memory = scheduler.loop.kernels.current().shared_memory
+_WITH_MEMORY: WeakKeyDictionary[Kernel, None] = WeakKeyDictionary()  # the test's own lines know of no world
+
+
+def _memory_with(scheduler: Scheduler | None, path: str) -> dict[str, int]:
+    """Return the caller's shared memory, or that of another host with ``path``. An isolated host sees no other."""
+    own = {} if scheduler is None else scheduler.loop.kernels.current().shared_memory
+    others = [] if scheduler is not None and is_isolated(scheduler) else [it.shared_memory for it in _WITH_MEMORY]
+    return next((memory for memory in (own, *others) if path in memory), own)
+
+
+def _open_memory(original: Function, path: str, flags: int, mode: int = 0o777) -> int:
+    scheduler = Scheduler.here()
+    memory = _memory_with(scheduler, path)
     if path in memory and flags & os.O_CREAT and flags & os.O_EXCL:
         raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+    if scheduler is None:
+        return os.dup(memory[path]) if path in memory else int(original(path, flags, mode))
+    _WITH_MEMORY[scheduler.loop.kernels.current()] = None
     with scheduler.loop.outside():
         if path not in memory and flags & os.O_CREAT:
             with tempfile.TemporaryFile() as file:
@@ -145,14 +161,18 @@ def _open_memory(scheduler: Scheduler, original: Function, path: str, flags: int
     return avoid_collision(scheduler.loop.kernels.table(), real)
 
 
-@stand_in(_posixshmem, "shm_unlink")
-def _remove_memory(scheduler: Scheduler, original: Function, path: str) -> None:
-    memory = scheduler.loop.kernels.current().shared_memory
-    with scheduler.loop.outside():
+def _remove_memory(original: Function, path: str) -> None:
+    scheduler = Scheduler.here()
+    memory = _memory_with(scheduler, path)
+    with nullcontext() if scheduler is None else scheduler.loop.outside():
         if path in memory:
             os.close(memory.pop(path))
         else:
             original(path)
+
+
+STAND_INS.append((_posixshmem, "shm_open", lambda original: partial(_open_memory, original)))
+STAND_INS.append((_posixshmem, "shm_unlink", lambda original: partial(_remove_memory, original)))
 
 
 # -- connections -------------------------------------------------------------------------------------------------------
@@ -166,7 +186,7 @@ def _new_connection(scheduler: Scheduler, original: Function, end: Any, /, *args
     table = scheduler.loop.kernels.table()
     if table.find(end._handle) is not None:
         end._simulated_table = table
-        disarm_at_end(scheduler.process, end, _handle=None)
+        disarm_at_end(scheduler.process, end, partial(table.outlasts_process, end._handle), _handle=None)
 
 
 def _finalizing(original: Function) -> Function:

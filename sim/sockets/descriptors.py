@@ -72,6 +72,9 @@ class OpenFile(Waitable):
         """Whether C code has closed it without the simulator's knowledge."""
         return False
 
+    def disown(self) -> None:
+        """Leave its real descriptor alone from now on, if it has one."""
+
     def read(self, size: int) -> bytes:
         raise os_error(errno.EINVAL)
 
@@ -80,7 +83,7 @@ class OpenFile(Waitable):
 
     def on_change(self) -> None:
         """Notify the event loops and threads that wait for it."""
-        for descriptor in self.descriptors if len(self.descriptors) == 1 else self._in_order_of_waking():
+        for descriptor in self.descriptors if len(self.descriptors) <= 1 else self._in_order_of_waking():
             if descriptor.reader is not None:
                 descriptor.reader.poll()
             if descriptor.writer is not None:
@@ -162,6 +165,7 @@ class DescriptorTable:
         self.is_of_child = False  # a child process sees only what it has inherited or opened
         self.has_children = False
         self.is_closed = False
+        self.left_open: set[int] = set()  # the real pipes that have outlasted the process
         self.transports: dict[int, Any] = {}  # by number; asyncio's transports add themselves
         self._numbers = numbers
         self._descriptors: dict[int, Descriptor] = {}
@@ -204,6 +208,17 @@ class DescriptorTable:
             return True
         reserved = self._numbers.reserved.get(number)
         return reserved is not None and not reserved.is_stale()
+
+    def outlasts_process(self, number: int) -> bool:
+        """Whether this is a real pipe that stays open after the process, since a shared library may hold it.
+
+        The pipes of a program with children do close, because its other processes wait for that.
+        """
+        if self.is_closed:
+            return number in self.left_open
+        descriptor = self._descriptors.get(number)
+        is_real = descriptor is not None and self._numbers.reserved.get(number) is descriptor.file
+        return is_real and not (self.is_of_child or self.has_children)
 
     def move_to_end(self, descriptor: Descriptor) -> None:
         """Let it be the last one to be closed when the process ends."""

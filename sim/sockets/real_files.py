@@ -86,7 +86,6 @@ class RealFile(OpenFile):
         return self._is_stale
 
     def disown(self) -> None:
-        """Leave the real number alone from now on, since it refers to another file."""
         self._is_stale = True
 
     def events(self) -> int:
