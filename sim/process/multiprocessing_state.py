@@ -80,7 +80,13 @@ def separate_state(scheduler: Scheduler) -> None:
         assign(tracker._resource_tracker, _fd=None, _pid=None)
     signals: Signals = scheduler.locals[Signals]
     signals.before_joining.insert(0, partial(vars(executors)["_python_exit"]))
-    signals.at_exit.insert(0, partial(vars(util)["_exit_function"]))
+    signals.at_exit.insert(0, partial(_finalize_all, scheduler))
+
+
+def _finalize_all(scheduler: Scheduler) -> None:
+    """The exit handler of ``multiprocessing``. It would close a queue that the program shares with the test."""
+    if not scheduler.loop.kernels.table().is_alone:
+        vars(util)["_exit_function"]()
 
 
 @isolated_stand_in(process.BaseProcess, "__init__")

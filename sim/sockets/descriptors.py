@@ -209,16 +209,18 @@ class DescriptorTable:
         reserved = self._numbers.reserved.get(number)
         return reserved is not None and not reserved.is_stale()
 
-    def outlasts_process(self, number: int) -> bool:
-        """Whether this is a real pipe that stays open after the process, since a shared library may hold it.
+    @property
+    def is_alone(self) -> bool:
+        """Whether the process has no parent or child. Its end then closes nothing that a test or library may share."""
+        return not (self.is_of_child or self.has_children)
 
-        The pipes of a program with children do close, because its other processes wait for that.
-        """
+    def outlasts_process(self, number: int) -> bool:
+        """Whether this is a real pipe that stays open after the process."""
         if self.is_closed:
             return number in self.left_open
         descriptor = self._descriptors.get(number)
         is_real = descriptor is not None and self._numbers.reserved.get(number) is descriptor.file
-        return is_real and not (self.is_of_child or self.has_children)
+        return is_real and self.is_alone
 
     def move_to_end(self, descriptor: Descriptor) -> None:
         """Let it be the last one to be closed when the process ends."""

@@ -27,7 +27,7 @@ real_poll = copy_of(select.poll) if hasattr(select, "poll") else None
 
 def needs_polling(table: DescriptorTable) -> bool:
     """Whether a wait for a pipe must also notice what C code writes. Polling would make a pool of workers slow."""
-    return not (table.is_of_child or table.has_children)
+    return table.is_alone
 
 
 def avoid_collision(table: DescriptorTable, real: int) -> int:

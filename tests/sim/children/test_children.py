@@ -222,3 +222,16 @@ def test_the_test_opens_the_shared_memory_of_a_host(isolated):
         assert memory.buf[0] == 7
         memory.close()
         memory.unlink()
+
+
+def test_a_queue_of_the_test_outlasts_a_program_that_has_filled_it():
+    results = multiprocessing.Queue()
+
+    def main():
+        results.put("done")
+        time.sleep(1)
+
+    with World(isolated=True) as world:
+        world.host("worker", main)
+        world.run_for(3)
+    assert results.get(timeout=60) == "done"
