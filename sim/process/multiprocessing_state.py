@@ -83,10 +83,9 @@ def separate_state(scheduler: Scheduler) -> None:
     signals.at_exit.insert(0, partial(_finalize_all, scheduler))
 
 
-def _finalize_all(scheduler: Scheduler) -> None:
+def _finalize_all(scheduler: Scheduler) -> object:
     """The exit handler of ``multiprocessing``. It would close a queue that the program shares with the test."""
-    if not scheduler.loop.kernels.table().is_alone:
-        vars(util)["_exit_function"]()
+    return None if scheduler.loop.kernels.table().is_alone else vars(util)["_exit_function"]()
 
 
 @isolated_stand_in(process.BaseProcess, "__init__")
