@@ -49,6 +49,8 @@ def close_for_finalizer(table: DescriptorTable, number: int) -> None:
 class RawFile(io.RawIOBase):
     """``io.FileIO`` for a descriptor in ``table``."""
 
+    __class__ = io.FileIO  # type: ignore[assignment]  # for ``isinstance``, by which libraries treat files differently
+
     def __init__(self, table: DescriptorTable, number: int, mode: str, *, closefd: bool) -> None:
         self._table = table
         self._number = number
@@ -114,8 +116,18 @@ class RawFile(io.RawIOBase):
 
 
 class _BufferedReader(_pyio.BufferedReader):  # type: ignore[misc]
+    __class__ = io.BufferedReader
+
     def peek(self, size: int = 0) -> Any:
         return super().peek(1)  # as in C, it waits only if the buffer is empty; ``pickle`` asks for far more
+
+
+class _BufferedWriter(_pyio.BufferedWriter):  # type: ignore[misc]
+    __class__ = io.BufferedWriter
+
+
+class _BufferedRandom(_pyio.BufferedRandom):  # type: ignore[misc]
+    __class__ = io.BufferedRandom
 
 
 def open_descriptor(
@@ -142,9 +154,9 @@ def open_descriptor(
     if not raw.writable():
         kind: Any = _BufferedReader
     elif raw.readable():
-        kind = _pyio.BufferedRandom
+        kind = _BufferedRandom
     else:
-        kind = _pyio.BufferedWriter
+        kind = _BufferedWriter
     buffer = kind(raw, buffering if buffering > 1 else io.DEFAULT_BUFFER_SIZE)
     if is_binary:
         return buffer
