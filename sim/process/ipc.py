@@ -136,13 +136,15 @@ def _track_nothing(*_: object) -> int:
 
 
 _WITH_MEMORY: WeakKeyDictionary[Kernel, None] = WeakKeyDictionary()  # the test's own lines know of no world
+_LEFT_OVER: dict[str, int] = {}  # the memory of the last world that left any, which its test may still read and unlink
 
 
 def _memory_with(scheduler: Scheduler | None, path: str) -> dict[str, int]:
     """Return the caller's shared memory, or that of another host with ``path``. An isolated host sees no other."""
-    own = {} if scheduler is None else scheduler.loop.kernels.current().shared_memory
+    own = _LEFT_OVER if scheduler is None else scheduler.loop.kernels.current().shared_memory
     others = [] if scheduler is not None and is_isolated(scheduler) else [it.shared_memory for it in _WITH_MEMORY]
-    return next((memory for memory in (own, *others) if path in memory), own)
+    candidates = [*others, own] if scheduler is None else [own, *others]
+    return next((memory for memory in candidates if path in memory), own)
 
 
 def _open_memory(original: Function, path: str, flags: int, mode: int = 0o777) -> int:
@@ -165,14 +167,27 @@ def _remove_memory(original: Function, path: str) -> None:
     scheduler = Scheduler.here()
     memory = _memory_with(scheduler, path)
     with nullcontext() if scheduler is None else scheduler.loop.outside():
-        if path in memory:
-            os.close(memory.pop(path))
-        else:
+        if path not in memory:
             original(path)
+            return
+        os.close(memory.pop(path))
+    resource_tracker.register(path, "shared_memory")  # the caller unregisters it next, and the test's tracker is real
 
 
-STAND_INS.append((_posixshmem, "shm_open", lambda original: partial(_open_memory, original)))
-STAND_INS.append((_posixshmem, "shm_unlink", lambda original: partial(_remove_memory, original)))
+def keep_left_memory(loop: object) -> None:
+    """Keep the shared memory of a world that ends, in place of an earlier world's."""
+    left = [kernel.shared_memory for kernel in _WITH_MEMORY if kernel.network.loop is loop and kernel.shared_memory]
+    if left:
+        while _LEFT_OVER:
+            os.close(_LEFT_OVER.popitem()[1])
+    for memory in left:
+        for path in memory.keys() - _LEFT_OVER.keys():
+            _LEFT_OVER[path] = memory.pop(path)
+
+
+# Unlike stand-ins, these outlast the world. They differ from the originals only for memory that a world has created.
+_posixshmem.shm_open = partial(_open_memory, _posixshmem.shm_open)
+_posixshmem.shm_unlink = partial(_remove_memory, _posixshmem.shm_unlink)
 
 
 # -- connections -------------------------------------------------------------------------------------------------------

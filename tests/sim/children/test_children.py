@@ -224,6 +224,28 @@ def test_the_test_opens_the_shared_memory_of_a_host(isolated):
         memory.unlink()
 
 
+@pytest.mark.parametrize("isolated", [False, True])
+def test_the_test_reads_and_unlinks_shared_memory_after_its_world(isolated):
+    def main():
+        memory = SharedMemory("of-a-host", create=True, size=1)
+        memory.buf[0] = seed
+        memory.close()
+
+    open_descriptors = []
+    for seed in range(4):  # no world sees what an earlier one has left, and only the last one's is kept
+        with World(seed=seed, isolated=isolated) as world:
+            world.host("app", main)
+            world.run_for(1)
+        open_descriptors.append(len([*Path("/proc/self/fd").iterdir()]))
+    assert open_descriptors[-1] <= open_descriptors[0]
+    memory = SharedMemory("of-a-host")
+    assert memory.buf[0] == 3
+    memory.close()
+    memory.unlink()
+    with pytest.raises(FileNotFoundError):
+        SharedMemory("of-a-host")
+
+
 def test_a_queue_of_the_test_outlasts_a_program_that_has_filled_it():
     results = multiprocessing.Queue()
 
