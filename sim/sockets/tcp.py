@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
+import threading
 from collections import deque
 from functools import partial
 from typing import Any, Final
@@ -35,6 +36,7 @@ class TcpSocket(StreamSocket):
         super().__init__(kernel, family, proto)
         self.backlog: deque[Connection] | None = None  # while it listens
         self._dial: Dial | None = None  # while it connects
+        self._dialer: object = None  # the thread that has called ``connect``
         self._connection: Connection | None = None
 
     @property
@@ -65,7 +67,28 @@ class TcpSocket(StreamSocket):
         self.on_change()
 
     def accept(self, timeout: float | None) -> TcpSocket:
-        return self.call_when(lambda: self.backlog is None or bool(self.backlog), self._accept_next, timeout)
+        accepted = self.call_when(lambda: self.backlog is None or bool(self.backlog), self._accept_next, timeout)
+        if timeout != 0:
+            accepted._wait_for_own_dial()
+        return accepted
+
+    def _wait_for_own_dial(self) -> None:
+        """If the accepting thread has made the other end too, wait until that end is connected.
+
+        The simulated handshake has no third packet, so the listener is served first. Only a thread that makes a pair of
+        sockets in this way can tell, and it uses both at once.
+        """
+        assert self.peer is not None
+        for other in self.kernel.bound_to(socket.SOCK_STREAM, self.peer.port):
+            if isinstance(other, TcpSocket) and other.local == self.peer and other._dialer == self._calling_thread():
+                other._wait_for_dial()
+
+    def _wait_for_dial(self) -> None:
+        if self._dial is not None:
+            self.kernel.kernels.wait([self], lambda: self._dial is None or not self.is_open, None)
+
+    def _calling_thread(self) -> object:
+        return self.kernel.kernels.table(), threading.get_ident()  # all main threads are one real thread
 
     def _accept_next(self) -> TcpSocket:
         if not self.backlog:
@@ -97,6 +120,7 @@ class TcpSocket(StreamSocket):
         self._ensure_port()
         self.local = Address(own_host, self.local.port)
         peer = Address(LOOPBACK if host == ANY else host, port)
+        self._dialer = self._calling_thread()
         self._dial = Dial(
             self.kernel.network,
             self.kernel.process,

@@ -15,8 +15,6 @@ from pathlib import Path
 from tests.sim.cpython import suite
 
 SHARE_MIN = 0.9
-# Like a strict xfail, such a group fails the check once it reaches the share.
-BELOW_THE_SHARE = {"epoll": "one of its nine cases needs a handshake that would change the trace of every seed"}
 
 
 def check(group, options):
@@ -41,9 +39,7 @@ def check(group, options):
     if options.verdicts:
         Path(options.verdicts, f"{group}.json").write_text(json.dumps({name: verdicts[name] for name in failed}))
     is_sample = options.match or options.every > 1
-    if group in BELOW_THE_SHARE and not is_sample:
-        print(f"  known to be below {SHARE_MIN:.0%}: {BELOW_THE_SHARE[group]}")
-    return not unexpected and (is_sample or (passed >= SHARE_MIN * counted) != (group in BELOW_THE_SHARE))
+    return not unexpected and (is_sample or passed >= SHARE_MIN * counted)
 
 
 def main():

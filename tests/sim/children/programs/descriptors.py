@@ -1,6 +1,7 @@
 """Duplicates, options, ``sendfile``, pipes, Unix sockets, and descriptors that go to another process."""
 
 import errno
+import io
 import os
 import select
 import socket
@@ -37,6 +38,17 @@ print(outcome(server.recv, 1), server.getsockopt(socket.IPPROTO_TCP, socket.TCP_
 readable, writable = os.pipe()
 threading.Timer(0.01, os.write, [writable, b"late"]).start()
 print(os.read(readable, 9))
+with open(readable, "rb", closefd=False) as reader, open(writable, "wb", closefd=False) as writer:
+    print(
+        isinstance(reader, io.BufferedReader), isinstance(reader, io.BufferedWriter), isinstance(reader.raw, io.FileIO)
+    )
+    print(isinstance(writer, io.BufferedWriter), isinstance(writer, io.BufferedIOBase))
+
+with socket.socket() as own:  # a pair of sockets, as Python makes it on Windows
+    own.setblocking(False)
+    own.connect_ex(listener.getsockname())
+    with listener.accept()[0] as accepted:
+        print(own.getpeername() == accepted.getsockname(), own.send(b"at once"))
 
 
 class Loop:
