@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import runpy
 import sys
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -50,7 +51,8 @@ class Command(NamedTuple):
         elif self.kind == "code":
             # The line that starts a child of ``multiprocessing`` is not the app's, so no fault should target it.
             name = "<frozen multiprocessing>" if "--multiprocessing-fork" in self.arguments else "<string>"
-            exec(compile(self.target, name, "exec", dont_inherit=True), vars(sys.modules["__main__"]))
+            code = textwrap.dedent(self.target) if sys.version_info >= (3, 14) else self.target
+            exec(compile(code, name, "exec", dont_inherit=True), vars(sys.modules["__main__"]))
         else:
             exec(compile(sys.stdin.read(), "<stdin>", "exec", dont_inherit=True), vars(sys.modules["__main__"]))
 

@@ -172,7 +172,7 @@ class SocketState:
         return self._open().send_message(data, Control(), args[-1], flags, self.wait_s)
 
     def sendmsg(self, buffers: Iterable[Any], ancillary: Any = (), flags: int = 0, address: Any = None, /) -> int:
-        data = b"".join(map(_view, buffers))
+        data = b"".join(map(_view, [*buffers]))
         items = [_ancillary_item(item) for item in ancillary]
         flags = operator.index(flags)
         file = self._open()

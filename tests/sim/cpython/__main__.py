@@ -2,7 +2,8 @@
 
 A case that does not pass there also runs on Linux, and counts only if it passes on Linux. The exit code is 1 if such a
 case hangs or is not in ``differences.md``, or if fewer than 90 % of a group pass, leaving out what is refused.
-Run it in a network namespace that has only loopback.
+Run it in a network namespace that has only loopback. If your Python was built without its tests, put the package
+``test`` of the same version on PYTHONPATH. Debian has it as libpython3.X-testsuite.
 """
 
 import argparse
