@@ -157,7 +157,11 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
     monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 0)
     monkeypatch.setattr("crdt.tables.index.STEP_RECORDS", 3)
+    monkeypatch.setattr("crdt.tables.index.FILLED_RECORDS", 5)
+    monkeypatch.setattr("crdt.tables.index.SEARCHED_BLOCKS", 2)
+    monkeypatch.setattr("crdt.tables.index.REUSED_ROWS", range(4, 250_000))
     monkeypatch.setattr("crdt.tables.index.WRITTEN_MAX", 6)
+    monkeypatch.setattr("crdt.tables.ids_view.FIRST_IDS", 2)
     monkeypatch.setattr("crdt.tables.lookup.FIRST_ROWS", 2)
     monkeypatch.setattr("crdt.tables.mirror_table.ROWS_TOGETHER", 3)
 

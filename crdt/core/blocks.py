@@ -22,7 +22,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import accumulate, chain, compress, islice, pairwise
+from itertools import accumulate, chain, compress, islice, pairwise, repeat
 from operator import attrgetter, itemgetter, lt
 from sys import getsizeof
 from typing import Annotated, Literal, NamedTuple, TypeAlias
@@ -31,7 +31,7 @@ import msgspec
 from msgspec import Meta
 
 from crdt.core.errors import InvalidBytes
-from crdt.core.rows import PACKED_NONE, as_general, as_row, single_write
+from crdt.core.rows import PACKED_NONE, are_rows, as_general, as_row, single_values, single_write
 from crdt.core.value import pack
 
 # The average number of entries in a block. An edit rewrites its whole block, which costs about 4 KB on disk and on a
@@ -117,10 +117,26 @@ def flag_of_value(body: bytes) -> int:
     return 0 if write is None else _FLAGS_BY_VALUE.get(write.value, 0)
 
 
+def flags_of_values(bodies: Sequence[bytes]) -> list[int]:
+    """Like ``flag_of_value`` for each, but quicker if all are rows, or all are registers."""
+    if are_rows(bodies):
+        return [0] * len(bodies)
+    return [*map(_FLAGS_BY_VALUE.get, single_values(bodies), repeat(0))]  # type: ignore[arg-type]
+
+
 def _bodies_in(compressed: bytes) -> list[bytes]:
     """Decompress and return the body of each key. Raises ``zlib.error`` and msgspec's errors."""
-    limit = max(COMPRESSED_BYTES_MAX, len(compressed))
-    return _decode_bodies(zlib.decompressobj().decompress(compressed, limit))
+    return _decode_bodies(_inflated(compressed))
+
+
+def _inflated(compressed: bytes) -> bytes:
+    return zlib.decompressobj().decompress(compressed, max(COMPRESSED_BYTES_MAX, len(compressed)))
+
+
+def mentions_any(raw: bytes, keys: Iterable[str]) -> bool:
+    """Whether a body in a block may have one of these keys, at any depth. It is quicker than decoding them."""
+    inflated = _inflated(_decode_contents(raw).compressed)
+    return any(position_of(key) in inflated for key in keys)
 
 
 def index_at(blocks: Sequence[Block], position: bytes) -> int:

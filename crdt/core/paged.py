@@ -18,7 +18,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
-from itertools import chain, groupby, pairwise
+from itertools import chain, filterfalse, groupby, pairwise
 from typing import Any, TypeAlias
 
 from crdt.core.actors import ActorTable
@@ -67,6 +67,10 @@ class Pager:
         self.read = read
         self.cache = BlockCache(OWN_CACHE_BYTES)  # a node gives its live documents one that they share
         self._clock = clock
+
+    def block(self, block: Block) -> bytes:
+        """Return the bytes of a block, without adding it to the cache."""
+        return self.cache.resident.get(block.digest) or self.read(block.digest)
 
     def decode(self, body: bytes, depth: int = DEPTH_MAX, counts: Callable[[str], int] | None = None) -> Slot:
         """Return the objects of an entry. Raises ``InvalidBytes``, ``UnknownOperation`` and msgspec's errors.
@@ -203,6 +207,12 @@ class Paged(MutableMapping[str, Slot]):
 
     def all_encoded(self, keys: Sequence[str]) -> list[bytes | None]:
         """Like ``encoded`` for each of these valid keys, but it opens each block once."""
+        for layer in (self.written, self.frozen):
+            slots: list[Any] = [*map(layer.get, keys)] if layer else []
+            if {*map(type, slots)} == {bytes}:
+                return slots  # all are new, as during a load
+            if not layer.keys().isdisjoint(keys):
+                break
         changed = self._changed_among(keys)
         cache = self.pager.cache
         found: dict[str, bytes | None] = {}
@@ -228,12 +238,12 @@ class Paged(MutableMapping[str, Slot]):
 
     def flagged(self, keys: Sequence[str], flag: int) -> set[str]:
         """Return those of these valid keys that have ``flag``, with their neighbours. Scattered ones may be missing."""
-        changed = self._changed_among(keys)
+        changed = {*filter(self.written.__contains__, keys), *filter(self.frozen.__contains__, keys)}
         found: set[str] = set()
-        for block, inside in self._by_block([key for key in keys if key not in changed] if changed else keys):
+        for block, inside in self._by_block([*filterfalse(changed.__contains__, keys)]):
             if len(inside) > FEW_KEYS:
                 found.update(self.pager.cache.keys(block, self.pager.read, flag))
-        return found.difference(changed) if changed else found
+        return found - changed if changed else found
 
     def add_encoded(self, keys: Sequence[str], bodies: Sequence[bytes]) -> None:
         """Add entries under keys that have none."""
@@ -248,7 +258,8 @@ class Paged(MutableMapping[str, Slot]):
         self._recent.pop(key, None)
 
     def _changed_among(self, keys: Sequence[str]) -> Layer:
-        return {key: layer[key] for layer in (self.frozen, self.written) if layer for key in keys if key in layer}
+        layers = (layer for layer in (self.frozen, self.written) if layer)
+        return {key: layer[key] for layer in layers for key in filter(layer.__contains__, keys)}
 
     def _by_block(self, keys: Sequence[str]) -> Iterator[tuple[Block, list[str]]]:
         """Yield each block with those of ``keys`` that it may have."""

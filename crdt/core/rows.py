@@ -15,10 +15,10 @@ Every body that can be a row is one, so that equal entries have equal bytes. Blo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -98,6 +98,10 @@ def is_row(body: bytes) -> bool:
     return bool(body) and body[0] == ROW
 
 
+def are_rows(bodies: Sequence[bytes | None]) -> bool:
+    return all(bodies) and {*map(_first_byte, bodies)} == {ROW}
+
+
 def actors_in(body: bytes) -> Sequence[str]:
     """Return the actors that an encoded entry names. Raises msgspec's errors."""
     return decode_row(body).actors if is_row(body) else decode_general(body)[0]
@@ -148,6 +152,13 @@ def register_body(actor: str, seq: int, stamp: int, packed: bytes) -> bytes:
     return _encode(((actor,), (("register", ((0, seq, stamp, packed),)),)))
 
 
+def register_bodies(actor: str, seqs: Iterable[int], stamp: int, packed: bytes) -> list[bytes]:
+    """Like ``register_body`` for each sequence number, which is all that differs."""
+    after = _encode(stamp) + _encode(packed)
+    before = register_body(actor, 0, stamp, packed).removesuffix(_encode(0) + after)
+    return [before + seq + after for seq in map(_encode, seqs)]
+
+
 # -- reading checked bodies --------------------------------------------------------------------------------------------
 
 
@@ -170,11 +181,14 @@ class _Writers(msgspec.Struct, array_like=True, gc=False):
 
 
 _decode_values = msgspec.msgpack.Decoder(_Values).decode
+_decode_all_values = msgspec.msgpack.Decoder(list[_Values]).decode
 _decode_writers = msgspec.msgpack.Decoder(_Writers).decode
 
 
-def row_values(bodies: Iterable[bytes | None]) -> list[dict[str, Value] | None]:
+def row_values(bodies: Sequence[bytes | None]) -> list[dict[str, Value] | None]:
     """Return the fields of each body that is a row, sorted by name."""
+    if len(bodies) > 1 and are_rows(bodies):
+        return [*map(_values, _decode_all_values(array_header(len(bodies)) + b"".join(bodies)))]  # type: ignore[arg-type]
     return [_decode_values(body).values if body and body[0] == ROW else None for body in bodies]
 
 
@@ -345,3 +359,5 @@ def as_general(body: bytes) -> bytes:
 
 
 _name = attrgetter("name")
+_values = attrgetter("values")
+_first_byte: Callable[[Any], int] = itemgetter(0)

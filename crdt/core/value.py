@@ -7,6 +7,7 @@ Unlike in Python, 1, 1.0 and True are therefore three different values.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from operator import eq
 from typing import Any, TypeAlias
 
@@ -123,6 +124,13 @@ def check_key(key: object) -> str:
         if size > KEY_BYTES_MAX:
             raise InvalidValue(f"key must be at most {KEY_BYTES_MAX} bytes, got {size}")
     return key
+
+
+def checked_keys(keys: Iterable[Any]) -> list[str]:
+    """Like ``check_key`` for each, but quicker."""
+    listed = [*keys]
+    are_usual = {*map(type, listed)} == {str} and all(map(str.isascii, listed))
+    return listed if are_usual and max(map(len, listed)) <= KEY_BYTES_MAX else [*map(check_key, listed)]
 
 
 def sorted_keys(keys: Any) -> list[str]:

@@ -21,7 +21,7 @@ from crdt.core.hlc import WEAK_STAMPS
 from crdt.core.marks import RECORDS, TABLE_MARKS, is_reserved
 from crdt.core.paged import Paged
 from crdt.core.path import SHORT_KEY
-from crdt.core.rows import FIELDS_MAX, created_rows, register_body
+from crdt.core.rows import FIELDS_MAX, created_rows, register_bodies
 from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_key, pack, pack_unchecked
 from crdt.sequence.nested import InsertValues
 from crdt.types.map import MapStore
@@ -137,7 +137,7 @@ class Creations(Sequence[Op]):
         seqs = [first + start for start in self._starts]
         if not lists:
             table.add_encoded(ids, created_rows(actor, stamp, fields, (), zip(seqs, rows, strict=False)))
-            marks.add_encoded(ids, [register_body(actor, seq - 1, stamp, NO_PARTS) for seq in seqs[1:]])
+            marks.add_encoded(ids, register_bodies(actor, [seq - 1 for seq in seqs[1:]], stamp, NO_PARTS))
             return
         # The records are grouped by their lists, and by those of them that are empty and so have no operation.
         groups: dict[tuple[tuple[str, ...], bytes], list[int]] = {}
@@ -150,7 +150,7 @@ class Creations(Sequence[Op]):
             group = [ids[number] for number in numbers]
             mark = _mark_of(listed)
             table.add_encoded(group, created_rows(actor, stamp, names, listed, created))
-            marks.add_encoded(group, [register_body(actor, seqs[number + 1] - 1, stamp, mark) for number in numbers])
+            marks.add_encoded(group, register_bodies(actor, [seqs[it + 1] - 1 for it in numbers], stamp, mark))
 
 
 @lru_cache(MARKS_CACHED)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import compress
+from itertools import chain, compress, islice
+from typing import Any
 
 import msgspec
 
@@ -17,6 +18,7 @@ from crdt.core.blocks import (
     BlockEntry,
     checked_contents,
     flag_of_value,
+    flags_of_values,
     position_of,
 )
 from crdt.core.causal import Ranks, Store
@@ -41,6 +43,8 @@ from crdt.types.bounded import BoundedStore
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
+ENCODED_TOGETHER = 256  # entries; few enough that other threads soon get their turn
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -52,9 +56,19 @@ class EntryEncoder:
 
     def encode_all(self, layer: Layer, keys: Iterable[str]) -> Iterator[tuple[bytes, str, int, bytes]]:
         """Like ``encode`` for these keys of ``layer``."""
-        for key in keys:
-            slot = layer[key]
-            yield (position_of(key), key, _flags_of(slot), slot) if isinstance(slot, bytes) else self.encode(key, slot)
+        unread = iter(keys)
+        parts = iter(lambda: [*islice(unread, ENCODED_TOGETHER)], [])
+        return chain.from_iterable(self._encode_part(layer, part) for part in parts)
+
+    def _encode_part(self, layer: Layer, keys: list[str]) -> Iterable[tuple[bytes, str, int, bytes]]:
+        slots: list[Any] = [*map(layer.__getitem__, keys)]
+        if {*map(type, slots)} == {bytes}:  # as after a load
+            flags = [LIVE | flag for flag in flags_of_values(slots)]
+            return zip(map(position_of, keys), keys, flags, slots, strict=True)
+        return (
+            (position_of(key), key, _flags_of(slot), slot) if isinstance(slot, bytes) else self.encode(key, slot)
+            for key, slot in zip(keys, slots, strict=True)
+        )
 
     def encode(self, key: str, slot: Slot | None) -> BlockEntry:
         if slot is None:

@@ -7,7 +7,7 @@ those of ``reading`` and ``writing``, which handle all other records.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from heapq import merge
 from itertools import accumulate, chain, filterfalse, groupby, repeat, takewhile
@@ -15,12 +15,12 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.blocks import EMPTY, NULL, position_of
+from crdt.core.blocks import EMPTY, NULL, Block, index_at, mentions_any, position_of
 from crdt.core.causal import Op
 from crdt.core.clock import INDEX_BITS
 from crdt.core.hlc import WEAK_STAMPS
 from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, is_reserved
-from crdt.core.paged import FEW_KEYS, Paged
+from crdt.core.paged import END, FEW_KEYS, Paged
 from crdt.core.path import SHORT_KEY
 from crdt.core.rows import (
     FIELDS_MAX,
@@ -75,10 +75,13 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     edited = () if parts is None else parts.present(ids)
     usual = marks.flagged(ids, EMPTY)
     others = [*filterfalse(usual.__contains__, ids)]
+    values = row_values(table.all_encoded(ids))
+    if not others and not edited and all(values):
+        return values
     other_marks = dict(zip(others, single_values(marks.all_encoded(others)), strict=True))
     deleted = [id for id, mark in other_marks.items() if mark == PACKED_NONE]
     gone = {*deleted} - table.present(deleted)  # the others have remnants, or a value that a plain map has written
-    rows = zip(ids, row_values(table.all_encoded(ids)), map(other_marks.get, ids, repeat(NO_PARTS)), strict=False)
+    rows = zip(ids, values, map(other_marks.get, ids, repeat(NO_PARTS)), strict=False)
     return [
         fields
         if fields and id not in edited and (mark == NO_PARTS or _add_empty_lists(fields, mark))
@@ -96,6 +99,30 @@ def stored_ids(doc: DocumentWriter, key: str, start: bytes, end: bytes) -> Itera
         if paged is not None
     ]
     return (id for id, _ in groupby(merge(*runs, key=position_of)))
+
+
+def search_blocks(
+    doc: DocumentWriter, key: str, fields: Sequence[str], start: bytes, count: int
+) -> tuple[bytes, list[Block]]:
+    """Search about ``count`` blocks from the position ``start`` for records that may store one of ``fields``.
+
+    Returns the position at which the search has ended, and the blocks that it has found.
+    """
+    maps = [store.paged for store in maps_of(doc, key) if store is not None and store.paged is not None]
+    runs = [_blocks_from(paged.blocks, start, count + 1) for paged in maps]
+    end = min((run[-1].first for run in runs if len(run) > count), default=END)
+    found = [
+        block
+        for paged, run in zip(maps, runs, strict=True)
+        for block in run
+        if block.first < end and mentions_any(paged.pager.block(block), fields)
+    ]
+    return end, found
+
+
+def _blocks_from(blocks: Sequence[Block], start: bytes, count: int) -> Sequence[Block]:
+    first = index_at(blocks, start)
+    return blocks[first : first + count]
 
 
 def _paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:
@@ -170,15 +197,26 @@ def are_rows(shape: Shape, plains: Sequence[Value]) -> bool:
     """Whether these values are all valid, and so small that each fits a change."""
     if not plains or not shape.is_flat or _list_indices(shape, plains[0]) is None:
         return False
-    rows = _rows(plains)
-    sizes = _sizes(rows)
-    return len(sizes) == len(plains) and max(sizes) <= CREATED_BYTES_MAX
+    if _count_alike(plains) < len(plains):
+        return False
+    done = 0
+    while done < len(plains) and (count := _count_fitting(_rows(plains[done : done + RECORDS_MAX]))):
+        done += count
+    return done == len(plains)
 
 
-def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], plains: list[Value]) -> int:
+def create_rows(
+    doc: DocumentWriter,
+    key: str,
+    shape: Shape,
+    ids: list[str],
+    plains: list[Value],
+    on_loaded: Callable[[list[str], list[Value]], None],
+) -> int:
     """Create the first records, and return how many. That is 0 if the first one needs ``writing``.
 
     They are one packed change. A document that may not pack writes one for each, with its operations spelled out.
+    ``on_loaded`` gets the ids and records of a large change, if they are still what reading them would return.
     """
     if not shape.is_flat or not _may_bypass(doc) or is_reserved(key):
         return 0
@@ -187,11 +225,18 @@ def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], pla
     if lists is None:
         return 0
     fields = tuple(plains[0])
-    rows = _rows(plains[: len(ids)])
-    count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
+    rows = _rows(plains[: _count_alike(plains[: len(ids)])])
+    count = _count_fitting(rows)
     if count and doc.may_pack:
         page_if_large(doc, key, count)
-        _create(doc, PackedCreations(key, fields, lists, ids[:count], rows[:count]), is_packed=True)
+        packed = PackedCreations(key, fields, lists, ids[:count], rows[:count])
+        if count <= FEW_KEYS:
+            _create(doc, packed, is_packed=True)
+            return count
+        operations = sum(doc._clock)
+        operations += _create(doc, packed, is_packed=True)
+        if sum(doc._clock) == operations:  # else ``on_change`` has written too
+            on_loaded(packed.ids, plains[:count])
         return count
     operations = sum(doc._clock)
     for at in range(count):
@@ -220,26 +265,29 @@ def _list_indices(shape: Shape, plain: Value) -> bytes | None:
     return lists if len(lists) < len(plain) else None
 
 
-def _rows(plains: Sequence[Value]) -> list[tuple[Value, ...]]:
-    """Return the values of the first records, as long as these have the same fields in the same order.
-
-    They are tuples, which Python's garbage collector soon stops tracking.
-    """
+def _count_alike(plains: Sequence[Value]) -> int:
+    """Return how many of the first records have the same fields in the same order."""
     fields = [*plains[0]]
-    rows = []
-    for plain in plains:
-        if [*plain] != fields:
-            break
-        rows.append(tuple(plain.values()))
-    return rows
+    if [*chain.from_iterable(plains)] == fields * len(plains):
+        return len(plains)
+    return next(at for at, plain in enumerate(plains) if [*plain] != fields)
 
 
-def _sizes(rows: list[tuple[Value, ...]]) -> list[int]:
-    """Return the size of each encoded row, or nothing if one has an invalid value."""
+def _rows(plains: Sequence[Value]) -> list[tuple[Value, ...]]:
+    """Return the values of each record. They are tuples, which Python's garbage collector soon stops tracking."""
+    return [*map(tuple, map(dict.values, plains))]
+
+
+def _count_fitting(rows: list[tuple[Value, ...]]) -> int:
+    """Return how many of the first rows fit a change, or 0 if any has an invalid value."""
     try:
-        return [*map(len, map(_encode, rows))] if are_plain([*chain.from_iterable(rows)]) else []
+        if not are_plain([*chain.from_iterable(rows)]):
+            return 0
+        if len(_encode(rows)) <= CREATED_BYTES_MAX:
+            return len(rows)
+        return bisect_right([*accumulate(map(len, map(_encode, rows)))], CREATED_BYTES_MAX)
     except (OverflowError, UnicodeError):
-        return []
+        return 0
 
 
 def _unused(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:

@@ -7,18 +7,24 @@ In a file, the rows of a large table are saved together with the list of blocks 
 for which these blocks were out of date. Blocks are named by their content. So whatever has happened since, be it a
 crash, a snapshot or a restored backup, only those ids and the blocks that differ have to be read again.
 
-That holds only if the file is intact, and if the model reads a record as it did then: validators and factories can
-depend on anything. So a check derives each row from its record again, in the background. It corrects the rows that
+The rows also outlast a further index, and a model that gains fields (``signature``). New columns are then filled by
+themselves, and only the blocks that have a gained field are read again.
+
+All that holds only if the file is intact, and if the model reads a record as it did then: validators and factories
+can depend on anything. So a check derives each row from its record again, in the background. It corrects the rows that
 differ, and gives up a file whose structure is damaged.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Sequence
-from itertools import islice
+from collections.abc import Callable, Collection, Iterator, KeysView, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from itertools import islice, repeat
 from operator import is_
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -26,21 +32,24 @@ from crdt.core.blocks import Block, position_of, unshared
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.paged import blocks_of, keys_in_memory
+from crdt.core.value import Value
 from crdt.engine.paging import is_large
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.cells import AWARE, HASHED, NAIVE
-from crdt.tables.flat import plain_record, plain_records, stored_ids
+from crdt.tables.flat import plain_record, plain_records, search_blocks, stored_ids
 from crdt.tables.index_backlog import Backlog, Positions
 from crdt.tables.mirror import Mirror
 from crdt.tables.model import Model, PlainModel
-from crdt.tables.query import Query
+from crdt.tables.query import ALL, Query
 from crdt.tables.reading import ABSENT, maps_of
 from crdt.tables.unfit import UnfitLog
 from crdt.types.map import MapStore
 
 if TYPE_CHECKING:
+    from crdt.tables.ids_view import IdsView
     from crdt.tables.lookup import Lookup
-    from crdt.tables.mirror_table import MirrorTable, Row
+    from crdt.tables.mirror_table import MirrorTable, Summary
+    from crdt.tables.signature import Signature
 
 T = TypeVar("T")
 
@@ -48,6 +57,11 @@ T = TypeVar("T")
 # least recently used index is dropped.
 MODELS_MAX = 4
 STEP_RECORDS = 128  # records that one step reads. That takes 2 ms, or 40 ms if each is in another block
+FILLED_RECORDS = 256  # records whose rows get their new cells in one step, which takes about as long
+SEARCHED_BLOCKS = 32  # blocks that one step searches for new fields, in about the same time
+# The sizes of a table that keeps its rows for a further index, or copies those of another model. A smaller one is built
+# again in milliseconds. For a larger one, SQLite's single statement would hold the loop for over a fifth of a second.
+REUSED_ROWS = range(1000, 250_000)
 SAMPLES = 16  # ``spot_check`` checks about this many rows across the ids
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
 UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the table has got new blocks
@@ -55,8 +69,17 @@ UNSAVED_MAX = 65_536  # changed rows that are, however large the table. This bou
 WRITTEN_MAX = 1024  # ids that a commit lists by themselves, instead of all for which the blocks are out of date
 # Follows the definition of rows with scanned fields. Release 0.6 cannot update those, and so must not reuse them.
 WITH_SCANNED = b"+scanned"
+WITH_KEYLESS = b"+keyless"  # the same for rows that lack the keys of a new index, and release 0.7
 
 Blocks = list[Sequence[Block]]  # the blocks of each map that the table reads
+
+
+class Records(NamedTuple):
+    """Records that fit a model: their ids, the model's objects, and the stored values."""
+
+    ids: list[str]
+    objects: list[Any]
+    plains: list[Value]
 
 
 class Index:
@@ -81,11 +104,13 @@ class Index:
         # with all records stale, and a resumed one with those that differ from its notes.
         self.table: MirrorTable | None = None  # made at the first use. Only this class assigns it
         self._backlog = Backlog()
+        self._views: WeakValueDictionary[int, IdsView] = WeakValueDictionary()  # they read the rows as they are now
 
         # What the notes in the file say. The rows match ``_saved_blocks``, except for the note "stale" and the ids in
         # ``_written``. So each change of a row must add its id there, or set ``_written`` to None. If either attribute
         # is None, the next commit writes that note anew. Notes and rows are always committed together.
         self._definition = b""  # identifies the model. Without it, a later process does not reuse the rows
+        self._signature: Signature | None = None  # without it, no other version of the model reuses them
         self._saved_blocks: Blocks | None = None
         self._written: list[str] | None = None
 
@@ -101,13 +126,16 @@ class Index:
         """Note that a record may have changed. None stands for all records."""
         if id is not None:
             self.invalidate_all((id,))
-        elif self.table is not None:
+            return
+        self._backlog.forget_loaded()
+        if self.table is not None:
             self._backlog.add_all()
             self._report_change()
             if self.on_behind is not None:
                 self.on_behind()
 
     def invalidate_all(self, ids: Sequence[str]) -> None:
+        self._backlog.take_loaded(ids)
         if self.table is None:
             return
         before = len(self._backlog.ids)
@@ -116,6 +144,11 @@ class Index:
             self._report_change()
         if self.on_behind is not None and before < STEP_RECORDS <= len(self._backlog.ids):
             self.on_behind()
+
+    def note_loaded(self, doc: DocumentWriter, ids: Sequence[str], plains: Sequence[Value]) -> None:
+        """Keep records that a bulk load has just stored, if a step will soon need them."""
+        if self.on_behind is not None and len(ids) >= STEP_RECORDS and self.is_large(doc):
+            self._backlog.add_loaded(ids, plains)
 
     def _report_change(self) -> None:
         on_change = self.on_change
@@ -126,6 +159,7 @@ class Index:
     def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
         """Note what differs in ``doc``, which has replaced the document ``former``."""
         with self.mirror.lock:
+            self._backlog.forget_loaded()
             if self.table is not None:
                 self._note_differences(doc, _blocks(former, self.key), _ids_in_memory(former, self.key))
                 self._report_change()
@@ -136,7 +170,7 @@ class Index:
         for before, now in zip(blocks, _blocks(doc, self.key), strict=True):
             if before is not now:
                 differing = (*unshared(before, now), *unshared(now, before))
-                self._backlog.add_ranges((block.first, block.last + b"\0") for block in differing)
+                self._backlog.add_ranges(map(_range_of, differing))
 
     def is_large(self, doc: DocumentWriter) -> bool:
         """Whether the table is so large that no query should have to build the index."""
@@ -145,8 +179,14 @@ class Index:
     @property
     def is_behind(self) -> bool:
         """Whether the next query would have more than one step to do."""
-        backlog = self._backlog
-        return backlog.is_all_stale or self._lacks_fields or len(backlog.ids) >= STEP_RECORDS or bool(backlog.ranges)
+        return self._has_long_work or len(self._backlog.ids) >= STEP_RECORDS
+
+    @property
+    def _has_long_work(self) -> bool:
+        """Whether each query has to wait for more than the noted ids."""
+        if self.table is None or self._lacks_fields or self.table.summary.keyless:
+            return True
+        return self._backlog.is_all_stale or bool(self._backlog.ranges or self._backlog.unsearched)
 
     @property
     def _lacks_fields(self) -> bool:
@@ -168,36 +208,67 @@ class Index:
         self.mirror.guarded(lambda: self._step(doc))
 
     def _step(self, doc: DocumentWriter) -> bool:
-        """Index a few stale records, or take the next ids from a stale range. Returns False if nothing was stale."""
+        """Do a little of the work that queries wait for. Returns False if there was none."""
         table = self._prepared(doc)
-        if not self._backlog.ids and self._backlog.ranges:
-            self._take_from(self._backlog.ranges, doc, table)
-            return True
-        ids = self._backlog.take(STEP_RECORDS)
-        if not ids:
+        backlog = self._backlog
+        if backlog.ids:
+            self._update_rows(doc, table)
+        elif backlog.ranges:
+            self._take_from(backlog.ranges, doc, table)
+        elif backlog.unsearched:
+            ((start, _),) = backlog.unsearched
+            end, found = search_blocks(doc, self.key, backlog.new_keys, start, SEARCHED_BLOCKS)
+            backlog.note_searched(end, map(_range_of, found))
+        elif not table.summary.keyless:
             return False
+        elif backlog.unfilled:
+            self._fill(doc, table)
+        else:
+            with self._closing_at_error():
+                table.finish_keys()
+        return True
+
+    @contextmanager
+    def _closing_at_error(self) -> Iterator[None]:
+        """After an error, even Ctrl-C, the summary may not match the table. So the next query builds all again."""
         try:
-            rows, unfit = self._rows(doc, table, ids)
+            yield
+        except BaseException:
+            self.mirror.close()
+            raise
+
+    def _update_rows(self, doc: DocumentWriter, table: MirrorTable) -> None:
+        """Read a few of the noted records."""
+        self._detach_views()
+        ids = self._backlog.take(STEP_RECORDS)
+        try:
+            stored = self._backlog.take_loaded(ids) or plain_records(doc, self.key, ids)
+            records, unfit = self._convert(ids, stored)
+            rows = table.rows_of(*records)
         except BaseException:
             self._backlog.add(ids)
             raise
-        try:
+        with self._closing_at_error():
             has_changed = table.replace(ids, rows, unfit)
-        except BaseException:
-            self.mirror.close()  # the summary may not match the rows
-            raise
         if has_changed:
             self._report_change()
             if self._written is not None:
                 self._written = self._written + ids if len(self._written) < WRITTEN_MAX else None
-        return True
 
     def _prepared(self, doc: DocumentWriter) -> MirrorTable:
         """Return the SQLite table, with the wanted columns. If all records are stale, list them."""
-        table = self._new_table() if self.table is None or self._lacks_fields else self.table
+        if self._lacks_fields:
+            self._detach_views()
+        table = self.table
+        if table is None or (self._lacks_fields and not self._can_add_keys(table)):
+            table = self._new_table()
+        elif self._lacks_fields:
+            with self._closing_at_error():
+                table = self.table = table.with_indexed([it for it in self._fields if it not in table.summary.indexed])
+            self._begin_fill(table)
         if self._needs_all_columns and not table.summary.has_all_columns:
             table.add_other_columns()
-            self._backlog.begin_fill(table.last_position() if table.summary.valid else None)
+            self._begin_fill(table)
         if self._backlog.is_all_stale:
             self._backlog.clear()  # first, so that a write on another thread is either noted or listed below
             self._written = None
@@ -207,15 +278,48 @@ class Index:
             self._backlog.add_ranges([(b"", max([table.last_position(), *lasts]) + b"\0")])
         return table
 
-    def _new_table(self) -> MirrorTable:
-        from crdt.tables.mirror_table import MirrorTable
+    def _can_add_keys(self, table: MirrorTable) -> bool:
+        return table.summary.valid in REUSED_ROWS and not self._backlog.is_all_stale and self._fills_in_place
 
-        self._name = self.mirror.register(self._name, self)  # another thread may have dropped it since this query began
+    @cached_property
+    def _fills_in_place(self) -> bool:
+        """Whether rows can get new cells alone. With validators, reading a record again may change any cell."""
+        from crdt.tables.mirror_database import CAN_ADD_IN_PLACE
+        from crdt.tables.outline import has_validators
+
+        return CAN_ADD_IN_PLACE and not (isinstance(self.model, Model) and has_validators(self.model))
+
+    def _begin_fill(self, table: MirrorTable) -> None:
+        self._backlog.begin_fill(table.last_position() if table.summary.valid else None)
+
+    def _fill(self, doc: DocumentWriter, table: MirrorTable) -> None:
+        """Add the cells of new columns to some rows. No row may be stale, so the other cells need no second look."""
+        if not self._fills_in_place:
+            self._take_from(self._backlog.unfilled, doc, table)
+            return
+        ids = table.ids_between(*self._backlog.unfilled[-1], FILLED_RECORDS, only_valid=True)
+        records, _ = self._convert(ids, plain_records(doc, self.key, ids))
+        self._written = None  # it lacks the records in which only these fields were edited
+        if len(records.ids) < len(ids):  # another thread has written meanwhile, or a row is damaged
+            self._backlog.add(ids)
+        elif ids:
+            table.fill(*records)
+        self._backlog.note_filled(ids[-1] if len(ids) == FILLED_RECORDS else None)
+
+    def _drop_unused(self) -> None:
+        """Make room for this index among the stored ones of its table."""
         database = self.mirror.database
         others = [name for name in database.names(_prefix(self.key)) if name != self._name]
         for name in others[MODELS_MAX - 1 :]:
             if name not in self.mirror.indexes:
                 database.drop(name)
+
+    def _new_table(self) -> MirrorTable:
+        from crdt.tables.mirror_table import MirrorTable
+
+        self._name = self.mirror.register(self._name, self)  # another thread may have dropped it since this query began
+        database = self.mirror.database
+        self._drop_unused()
         # The former fields stay, or two programs that share a directory would build the index in turns.
         former = () if self.table is None else self.table.summary.indexed
         self.table = MirrorTable.create(database, self._name, self.model, [*dict.fromkeys((*former, *self._fields))])
@@ -234,22 +338,26 @@ class Index:
 
         self._backlog.expand(ranges, list_ids, steps * STEP_RECORDS)
 
-    def _rows(self, doc: DocumentWriter, table: MirrorTable, ids: list[str]) -> tuple[list[Row], list[str]]:
-        """Read records. Returns the rows of those that fit the model, and the ids of the others."""
-        plains = dict(zip(ids, plain_records(doc, self.key, ids), strict=True))
-        plains = {id: plain for id, plain in plains.items() if plain is not ABSENT}
+    def _convert(self, ids: list[str], stored: list[Value]) -> tuple[Records, list[str]]:
+        """Return those of the ``stored`` records that fit the model, and the ids of the others that exist."""
+        if any(map(is_, stored, repeat(ABSENT))):
+            ids = [id for id, plain in zip(ids, stored, strict=True) if plain is not ABSENT]
+            stored = [plain for plain in stored if plain is not ABSENT]
+        objects = self.model.records(stored)
+        if objects is not None:
+            return Records(ids, objects, stored), []
+        records = Records([], [], [])
         unfit = []
-        records = self.model.records([*plains.values()])
-        if records is None:
-            records = []
-            for id, plain in [*plains.items()]:
-                try:
-                    records.append(self.model.record(plain))
-                except InvalidValue as wrong:
-                    self.unfit.note(id, wrong)
-                    unfit.append(id)
-                    del plains[id]
-        return table.rows_of([*plains], records, [*plains.values()]), unfit
+        for id, plain in zip(ids, stored, strict=True):
+            try:
+                records.objects.append(self.model.record(plain))
+            except InvalidValue as wrong:
+                self.unfit.note(id, wrong)
+                unfit.append(id)
+            else:
+                records.ids.append(id)
+                records.plains.append(plain)
+        return records, unfit
 
     def _caught_up(self, doc: DocumentWriter) -> MirrorTable:
         while (self._backlog.ids or self.is_behind) and self._step(doc):
@@ -262,6 +370,26 @@ class Index:
     def select(self, doc: DocumentWriter, query: Query) -> list[str]:
         """The ids of the result, in its order."""
         return self._answer(doc, lambda table: self._lookup(doc, table, query).ids())
+
+    def ids(self, doc: DocumentWriter) -> KeysView[str]:
+        """The ids of all valid records in their order. The result does not follow later changes."""
+        from crdt.tables.ids_view import FIRST_IDS, IdsView
+
+        def view_of(table: MirrorTable) -> KeysView[str]:
+            if table.summary.valid <= FIRST_IDS:
+                return dict.fromkeys(self._lookup(doc, table, ALL).ids()).keys()
+            self._report_mixed_times(table)
+            view = IdsView(self.mirror, table, lambda: self.select(doc, ALL))
+            self._views[id(view)] = view
+            return view
+
+        return self._answer(doc, view_of)
+
+    def _detach_views(self, can_read: bool = True) -> None:
+        while self._views:
+            with suppress(KeyError):  # another thread has dropped the last one
+                _, view = self._views.popitem()
+                view.detach(can_read)
 
     def count(self, doc: DocumentWriter, query: Query) -> int:
         if not query.conditions:
@@ -295,15 +423,18 @@ class Index:
             plains = plain_records(doc, self.key, ids)
             return self.model.records(plains) or [*map(self.model.record, plains)]
 
-        for field, kinds in zip(table.summary.indexed, table.summary.kinds, strict=True):
-            if NAIVE in kinds and AWARE in kinds:
-                self.unfit.report_mixed_times(field)
+        self._report_mixed_times(table)
         if fields := fields_to_store(table, self.model, query, summed, read):
             self._written = None  # it lacks the records in which only these fields were edited
             table.add_scanned(fields, read)
             if self.on_behind is not None:
                 self.on_behind()  # so that the node saves the rows
         return Lookup(table, query, read)
+
+    def _report_mixed_times(self, table: MirrorTable) -> None:
+        for field, kinds in zip(table.summary.indexed, table.summary.kinds, strict=True):
+            if NAIVE in kinds and AWARE in kinds:
+                self.unfit.report_mixed_times(field)
 
     def _answer(self, doc: DocumentWriter, query: Callable[[MirrorTable], T]) -> T:
         def answer() -> T:
@@ -329,17 +460,16 @@ class Index:
         """Whether ``complete`` would take more than a few steps. An index that was dropped has no work."""
         if self.mirror.indexes.get(self._name) is not self:
             return False
-        if self.table is None or not self.table.summary.has_all_columns or self._lacks_fields:
+        if self.table is None or not self.table.summary.has_all_columns or self._has_long_work:
             return True
-        backlog = self._backlog
-        return backlog.is_all_stale or bool(backlog.ranges or backlog.unfilled) or len(backlog.ids) > STALE_MAX
+        return bool(self._backlog.unfilled) or len(self._backlog.ids) > STALE_MAX
 
     def fill_step(self, doc: DocumentWriter) -> None:
         """Take a step towards ``complete``."""
 
         def fill() -> None:
             if not self._step(doc) and self._backlog.unfilled:
-                self._take_from(self._backlog.unfilled, doc, self._prepared(doc))
+                self._fill(doc, self._prepared(doc))
 
         self.mirror.guarded(fill)
 
@@ -348,15 +478,16 @@ class Index:
         self._prepared(doc)
         table = self._caught_up(doc)
         while self._backlog.unfilled:
-            self._take_from(self._backlog.unfilled, doc, table)
+            self._fill(doc, table)
             self._caught_up(doc)
         table.analyse()
         return table
 
     # -- saving --------------------------------------------------------------------------------------------------------
 
-    def forget(self) -> None:
-        """Begin again at the next use, since the database was closed."""
+    def forget(self, can_read: bool = True) -> None:
+        """Begin again at the next use, since the database is being closed. In a forked child, it cannot be read."""
+        self._detach_views(can_read)
         self.table = None
         self._definition = b""
         self._saved_blocks = None
@@ -367,6 +498,7 @@ class Index:
         """Delete the rows of this index, and remove it from the mirror."""
 
         def drop() -> None:
+            self._detach_views()
             if self.table is not None:
                 self.table.database.drop(self._name)
             self.forget()
@@ -379,38 +511,93 @@ class Index:
         """Whether a later process can continue with its rows."""
         return bool(self._definition)
 
-    def resume(self, doc: DocumentWriter, definition: bytes) -> bool:
-        """Save its rows from now on. Returns whether it continues with rows that an earlier process has saved.
+    def resume(self, doc: DocumentWriter, definition: bytes, signature: Signature | None = None) -> bool:
+        """Save its rows from now on. Returns whether it continues with rows that were saved before.
 
-        Those must have been built with the same ``definition``. Raises ``Failure`` and msgspec's errors.
+        Those must have been built with the same ``definition``, or by a model that ``signature`` extends. Raises
+        ``Failure`` and msgspec's errors.
         """
-        from crdt.tables.mirror_table import MirrorTable, Summary
-        from crdt.tables.scanned_fields import scannable_fields
-
         with self.mirror.lock:
             self._definition = definition
-            notes = {} if self.table is not None else self.mirror.database.notes(self._name)
-            if notes.get("definition") not in (definition, definition + WITH_SCANNED):
+            self._signature = signature
+            if self.table is not None:
                 return False
-            summary = msgspec.msgpack.decode(notes["summary"], type=Summary)
-            if any(HASHED in kinds for kinds in summary.kinds):
-                return False  # Python's hashes differ between processes, so these keys would find nothing
-            if any(field not in scannable_fields(self.model) for field in summary.scanned):
-                return False  # the definition misses a new property of a class without a source file
-            table = MirrorTable(self.mirror.database, self._name, self.model, summary)
-            ids, ranges = _decode_ids_and_ranges(notes["stale"])
-            written, unfilled = _decode_ids_and_ranges(notes["written"])
-            blocks = _blocks(doc, self.key)
-            if notes["blocks"] != _encode(blocks):
-                blocks = _decode_blocks(notes["blocks"])
-            self._backlog.resume(ranges, unfilled)
-            # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
-            self._note_differences(doc, blocks, [*ids, *written, *table.invalid_ids()])
-            self.table = table
-            self._needs_all_columns |= summary.has_all_columns
-            self._saved_blocks = blocks
-            self._written = written
-            return True
+            notes = self.mirror.database.notes(self._name)
+            if notes.get("definition", b"").removesuffix(WITH_KEYLESS).removesuffix(WITH_SCANNED) != definition:
+                return any(self._resume_from(doc, name) for name in self._other_versions(doc))
+            summary = self._usable_summary(notes)
+            if summary is not None:
+                self._continue_with(doc, summary, notes)
+            return summary is not None
+
+    def _usable_summary(self, notes: Mapping[str, bytes]) -> Summary | None:
+        from crdt.tables.mirror_table import Summary
+        from crdt.tables.scanned_fields import scannable_fields
+
+        summary = msgspec.msgpack.decode(notes["summary"], type=Summary)
+        if any(HASHED in kinds for kinds in summary.kinds):
+            return None  # Python's hashes differ between processes, so these keys would find nothing
+        if any(field not in scannable_fields(self.model) for field in summary.scanned):
+            return None  # the definition misses a new property of a class without a source file
+        return summary
+
+    def _continue_with(self, doc: DocumentWriter, summary: Summary, notes: Mapping[str, bytes]) -> MirrorTable:
+        from crdt.tables.mirror_table import MirrorTable
+
+        table = MirrorTable(self.mirror.database, self._name, self.model, summary)
+        ids, ranges = _decode_ids_and_ranges(notes["stale"])
+        written, unfilled = _decode_ids_and_ranges(notes["written"])
+        blocks = _blocks(doc, self.key)
+        if notes["blocks"] != _encode(blocks):
+            blocks = _decode_blocks(notes["blocks"])
+        self._backlog.resume(ranges, unfilled)
+        if summary.keyless:
+            self._begin_fill(table)  # these keys are not counted yet, so some may be hashes of the other process
+        # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
+        self._note_differences(doc, blocks, [*ids, *written, *table.invalid_ids()])
+        self.table = table
+        self._needs_all_columns |= summary.has_all_columns
+        self._saved_blocks = blocks
+        self._written = written
+        return table
+
+    def _other_versions(self, doc: DocumentWriter) -> Iterator[str]:
+        """Yield the names of the stored rows that other versions of the model have made, with current notes."""
+        if self._signature is None or not self._fills_in_place or doc.is_in_transaction:
+            return
+        names = self.mirror.database.names(_prefix(self.key))
+        for name in sorted(names, key=lambda name: name != self._name):  # its own need no copy
+            other = self.mirror.indexes.get(name)
+            if other is not None:
+                other.write_notes(doc, is_thorough=True)
+            yield name
+
+    def _resume_from(self, doc: DocumentWriter, name: str) -> bool:
+        """Begin with the rows under ``name``, if this model only adds fields to theirs. Returns whether it does."""
+        from crdt.tables.signature import Signature
+
+        assert self._signature is not None
+        database = self.mirror.database
+        notes = database.notes(name)
+        summary = self._usable_summary(notes) if notes.get("signature") else None
+        if summary is None or (name != self._name and summary.valid not in REUSED_ROWS):
+            return False
+        former = msgspec.msgpack.decode(notes["signature"], type=Signature)
+        keys = self._signature.keys_gained_since(former, (*summary.indexed, *summary.scanned))
+        if keys is None:
+            return False
+        with self._closing_at_error():
+            if name != self._name:
+                database.copy(name, self._name)
+                summary.analysed = 0
+                self._drop_unused()
+            table = self._continue_with(doc, summary, notes)
+            table.adapt_columns(len(summary.indexed), [it for it in former.fields if it not in summary.indexed])
+            self._backlog.begin_search(keys)
+            if summary.has_all_columns:
+                self._begin_fill(table)  # besides the new fields, those that a factory or a property makes
+        self._saved_blocks = None  # so that the next commit writes all notes
+        return True
 
     def has_unsaved(self, doc: DocumentWriter) -> bool:
         """Whether the table has got new blocks since the last commit, or a large share of the rows has changed.
@@ -435,12 +622,15 @@ class Index:
         if is_unchanged and not (is_thorough and self.is_saved and self._written is None):
             return
         table = self._prepared(doc) if self._backlog.is_all_stale else self.table
-        definition = self._definition + (WITH_SCANNED if table.summary.scanned else b"")
-        notes = {"summary": _encode(table.summary), "definition": definition}
+        definition = self._definition + WITH_SCANNED * bool(table.summary.scanned)
+        definition += WITH_KEYLESS * bool(table.summary.keyless)
+        notes = {"summary": _encode(table.summary), "definition": definition, "signature": b""}
         if self.is_saved:
+            if self._signature is not None:
+                notes["signature"] = _encode(self._signature)
             if is_thorough or self._written is None or not self._has_saved_blocks(doc):
                 ids = list(dict.fromkeys((*self._backlog.ids, *_ids_in_memory(doc, self.key))))
-                notes["stale"] = _encode((ids, self._backlog.ranges))
+                notes["stale"] = _encode((ids, self._backlog.stale_ranges))
                 self._written = []
             if not self._has_saved_blocks(doc):
                 self._saved_blocks = _blocks(doc, self.key)
@@ -458,8 +648,8 @@ class Index:
             if self.table is None:
                 return
             ids = sorted(filter(self._backlog.is_current, {*_spread_ids(doc, self.key), *self.table.extreme_ids()}))
-            rows, _ = self._rows(doc, self.table, ids)
-            if set(rows) != set(self.table.stored_rows(ids)):
+            records, _ = self._convert(ids, plain_records(doc, self.key, ids))
+            if set(self.table.rows_of(*records)) != set(self.table.stored_rows(ids)):
                 self._backlog.add_all()
 
         self.mirror.guarded(check)
@@ -544,6 +734,10 @@ def _hash(raw: bytes) -> str:
 
 def _blocks(doc: DocumentWriter, key: str) -> Blocks:
     return [() if store is None else blocks_of(store.children) for store in maps_of(doc, key)]
+
+
+def _range_of(block: Block) -> Positions:
+    return block.first, block.last + b"\0"
 
 
 def _spread_ids(doc: DocumentWriter, key: str) -> list[str]:

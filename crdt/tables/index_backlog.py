@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import repeat
 from typing import TypeAlias
 
 from crdt.core.blocks import position_of
 from crdt.core.paged import END
+from crdt.core.value import Value
+
+LOADED_MAX = 32_768  # records of a bulk load that wait in memory, about 15 MB. Further ones are read from the table
 
 Positions: TypeAlias = tuple[bytes, bytes]  # a half-open range of ids, each encoded by ``position_of``
 ListIds: TypeAlias = Callable[[bytes, bytes, int], list[str]]  # the first ids in a range, up to a number
@@ -15,8 +19,9 @@ ListIds: TypeAlias = Callable[[bytes, bytes, int], list[str]]  # the first ids i
 class Backlog:
     """The remaining work of one index. Others read its attributes, and only its methods change them.
 
-    Invariant: a row matches its record unless ``is_all_stale``, or its id is in ``ids`` or in one of ``ranges``. So a
-    query may run once these three are empty. Listing too much is harmless, since reading a record twice is.
+    Invariant: a row matches its record unless ``is_all_stale``, or its id is in ``ids`` or in one of ``ranges``, or it
+    is ``unsearched`` and has one of ``new_keys``. So a query may run once these are empty.
+    Listing too much is harmless, since reading a record twice is.
 
     Work moves one way: from ``is_all_stale`` to ranges, by ``expand`` to ids, and by ``take`` to the caller, which must
     then write their rows, or ``add`` them again.
@@ -26,11 +31,26 @@ class Backlog:
         self.is_all_stale = True  # while it is set, the other attributes say nothing about the rows
         self.ids: dict[str, None] = {}  # an ordered set, taken from the end
         self.ranges: list[Positions] = []  # disjoint and descending, taken from the end
-        self.unfilled: list[Positions] = []  # at most one range, whose rows lack the cells that only SQL waits for
+        self.unfilled: list[Positions] = []  # at most one range, whose rows lack the cells of new columns
+        self.unsearched: list[Positions] = []  # at most one range, whose rows were made by a model without ``new_keys``
+        self.new_keys: Sequence[str] = ()
         self.unchecked: list[Positions] = []  # at most one range, which the check has yet to read. No query waits
+        self._loaded: dict[str, Value] = {}  # records that have not changed since a bulk load, and need no reading
 
     def add(self, ids: Iterable[str]) -> None:
         self.ids.update(dict.fromkeys(ids))
+
+    def add_loaded(self, ids: Sequence[str], plains: Sequence[Value]) -> None:
+        if len(self._loaded) + len(ids) <= LOADED_MAX:
+            self._loaded.update(zip(ids, plains, strict=True))
+
+    def take_loaded(self, ids: Sequence[str]) -> list[Value] | None:
+        """Forget the loaded records with these ids. Returns them if none is missing."""
+        plains = [*map(self._loaded.pop, ids, repeat(None))] if self._loaded else [None]
+        return plains if all(plains) else None
+
+    def forget_loaded(self) -> None:
+        self._loaded = {}
 
     def add_ranges(self, ranges: Iterable[Positions]) -> None:
         self.ranges = _joined([*self.ranges, *ranges])[::-1]
@@ -42,6 +62,7 @@ class Backlog:
         """Note that the index has no rows."""
         self.is_all_stale = True
         self.ids = {}
+        self._loaded = {}
 
     def clear(self) -> None:
         """Drop all work. The caller must then add all records, whose reading also fills and checks each row."""
@@ -49,6 +70,7 @@ class Backlog:
         self.ids = {}
         self.ranges = []
         self.unfilled = []
+        self.unsearched = []
         self.unchecked = []
 
     def resume(self, ranges: list[Positions], unfilled: list[Positions]) -> None:
@@ -61,11 +83,30 @@ class Backlog:
         """Note that the rows up to the position ``last`` lack cells. None means that there are no rows."""
         self.unfilled = [] if last is None else [(b"", last + b"\0")]
 
+    def note_filled(self, last: str | None) -> None:
+        """Note that the rows up to the id ``last`` have all cells, or are in ``ids``. None stands for all rows."""
+        self.unfilled = [] if last is None else [(position_of(last) + b"\0", end) for _, end in self.unfilled]
+
+    def begin_search(self, keys: Sequence[str]) -> None:
+        """Note that the row of a record is stale if the record stores one of these keys."""
+        self.new_keys = keys
+        self.unsearched = [(b"", END)] if keys else []
+
+    def note_searched(self, end: bytes, found: Iterable[Positions]) -> None:
+        """Note that before the position ``end``, only the ranges ``found`` may have one of ``new_keys``."""
+        self.add_ranges(found)
+        self.unsearched = [] if end == END else [(end, END)]
+
+    @property
+    def stale_ranges(self) -> list[Positions]:
+        """All ranges that may have stale rows, in the form of ``ranges``."""
+        return _joined([*self.ranges, *self.unsearched])[::-1]
+
     def begin_check(self) -> None:
         self.unchecked = [(b"", END)]
 
     def expand(self, ranges: list[Positions], list_ids: ListIds, count: int) -> None:
-        """Move up to ``count`` ids out of the last of ``ranges``, which is one of its three lists."""
+        """Move up to ``count`` ids out of the last of ``ranges``, which is that list or ``unchecked``."""
         start, end = ranges[-1]
         ids = list_ids(start, end, count)
         self.add(reversed(ids))

@@ -30,8 +30,8 @@ class MirroredIndex(Protocol):
     def table(self) -> MirrorTable | None:
         """Its rows, if it has any in the present database."""
 
-    def forget(self) -> None:
-        """Give up its rows, since the database was closed."""
+    def forget(self, can_read: bool) -> None:
+        """Give up its rows, since the database is being closed."""
 
     def has_unsaved(self, doc: DocumentWriter) -> bool:
         """Whether its changes are worth a commit."""
@@ -97,7 +97,7 @@ class Mirror(Generic[IndexT]):
             self._database = None
             self._on_failure = None
             for index in self.indexes.values():
-                index.forget()
+                index.forget(can_read=database is not None)
             if database is not None:
                 with self._file_lock:
                     database.close()

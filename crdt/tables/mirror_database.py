@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 Failure = sqlite3.Error
+CAN_ADD_IN_PLACE = sqlite3.sqlite_version_info >= (3, 25)  # adding cells to rows needs UPSERT and RENAME COLUMN
 SHRINKING = "PRAGMA auto_vacuum = FULL"  # a commit returns the space of deleted rows. It must precede the first write
 BACKLOG_BYTES_MAX = 4 << 20  # size of writes that a copy in memory repeats; beyond that, a new copy is quicker
 
@@ -162,6 +163,23 @@ class MirrorDatabase:
         self.write(f"DROP TABLE IF EXISTS {quoted(name)}")
         for shared in (NOTES, UNFIT):
             self.write(f"DELETE FROM {shared} WHERE name = ?", [(name,)])
+
+    def copy(self, source: str, name: str) -> None:
+        """Make a copy of the table ``source``, without its notes. SQLite copies equal indexes without sorting."""
+        self.drop(name)
+        select = "SELECT sql FROM sqlite_master WHERE tbl_name = ? ORDER BY rowid"
+        for (statement,) in self.execute(select, (source,)).fetchall():
+            self.write(statement.replace(source, name))  # the names of its indexes begin with its own
+        self.write(f"INSERT INTO {quoted(name)} SELECT * FROM {quoted(source)}")
+        self.write(f"INSERT INTO {UNFIT} SELECT ?, id, length FROM {UNFIT} WHERE name = ?", [(name, source)])
+
+    def rename_columns(self, name: str, renamed: Mapping[str, str]) -> None:
+        """Give columns of the table ``name`` other names, which they may take from each other."""
+        self._copies.follow(None)  # SQLite would also rewrite the views that a copy in memory has
+        for column in renamed:
+            self.write(f"ALTER TABLE {quoted(name)} RENAME COLUMN {column} TO former_{column}")
+        for column, new in renamed.items():
+            self.write(f"ALTER TABLE {quoted(name)} RENAME COLUMN former_{column} TO {new}")
 
     # -- snapshots -----------------------------------------------------------------------------------------------------
 

@@ -5,7 +5,8 @@
     cN             the cell of each other field, once SQL has read the table
     cN, dN, aN     the same three for a scanned field, which has no SQLite index (``scanned_fields``)
 
-The numbers N run through these three groups. The last two have one for each field that is not indexed.
+The numbers N run through these three groups. The last two have one for each field that is not indexed. So a further
+index, or a further field of the model, renames columns.
 
 It is a table with rowids, since older versions of SQLite build no automatic index for a join on any other.
 """
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias
@@ -61,6 +62,7 @@ class Summary(msgspec.Struct, array_like=True):
     invalid: int = 0
     analysed: int = 0  # ``valid`` when SQLite's statistics were made
     scanned: dict[str, dict[str, int]] = {}  # the scanned fields, each with the number of its values of each kind
+    keyless: int = 0  # so many of the last indexed fields are new. Rows may lack their keys, and ``kinds`` is empty
 
 
 class Span(NamedTuple):
@@ -129,14 +131,91 @@ class MirrorTable:
         database.write(f"CREATE UNIQUE INDEX {table._index('id')} ON {table._table} (id)")
         database.write(f"CREATE INDEX {table._index('position')} ON {table._table} (length, id)")
         for at in range(len(indexed)):
-            database.write(f"CREATE INDEX {table._index(f'by{at}')} ON {table._table} (c{at}, d{at}, id)")
-        for at in table._untyped:
-            opaque = table._index(f"opaque{at}")
-            database.write(f"CREATE INDEX {opaque} ON {table._table} (d{at}, id) WHERE {_is_opaque(at)}")
+            table._create_indexes(at)
         return table
+
+    def _create_indexes(self, at: int) -> None:
+        self.database.write(f"CREATE INDEX {self._index(f'by{at}')} ON {self._table} (c{at}, d{at}, id)")
+        if at in self._untyped:
+            opaque = self._index(f"opaque{at}")
+            self.database.write(f"CREATE INDEX {opaque} ON {self._table} (d{at}, id) WHERE {_is_opaque(at)}")
 
     def _index(self, name: str) -> str:
         return quoted(f"{self.name}:{name}")
+
+    # -- adding columns to present rows --------------------------------------------------------------------------------
+
+    def with_indexed(self, fields: Sequence[str]) -> MirrorTable:
+        """Return this table with further indexed fields. Queries must wait for ``fill`` and ``finish_keys``."""
+        summary = msgspec.structs.replace(
+            self.summary,
+            indexed=(*self.summary.indexed, *fields),
+            kinds=[*self.summary.kinds, *({} for _ in fields)],
+            scanned={field: kinds for field, kinds in self.summary.scanned.items() if field not in fields},
+            keyless=self.summary.keyless + len(fields),
+        )
+        table = MirrorTable(self.database, self.name, self._model, summary)
+        table.uncommitted = self.uncommitted
+        table.adapt_columns(len(self.indexed), [column.name for column in self._others])
+        return table
+
+    def adapt_columns(self, indexed: int, others: Sequence[str]) -> None:
+        """Rename and add columns, if the table was made for that number of indexed fields, and these others."""
+        before = _other_names(indexed, others)
+        after = _other_names(len(self.indexed), [column.name for column in self._others])
+        for at, column in enumerate(self.indexed[indexed:], indexed):
+            after[column.name, "cell"] = f"c{at}"
+            after |= {(column.name, part): f"unused_{part}{at}" for part in "cda"}  # dropping them would rewrite all
+        present = self._present_columns()
+        renamed = {name: after[role] for role, name in before.items() if name in present and name != after[role]}
+        self.database.rename_columns(self.name, renamed)
+        self._add_key_columns({at: self.indexed[at] for at in self._keyless})
+        if self.summary.has_all_columns:
+            self.add_other_columns()
+        self.uncommitted += 1
+
+    @property
+    def _keyless(self) -> range:
+        return range(len(self.indexed) - self.summary.keyless, len(self.indexed))
+
+    def _present_columns(self) -> set[str]:
+        return {name for _, name, *_ in self.database.execute(f"PRAGMA table_info({self._table})")}
+
+    def _add_columns(self, affinities: Mapping[str, str]) -> None:
+        """Add those of these columns that are missing. They are NULL in the present rows."""
+        present = self._present_columns()
+        for name, affinity in affinities.items():
+            if name not in present:
+                self.database.write(f"ALTER TABLE {self._table} ADD COLUMN {name} {affinity}")
+
+    def _add_key_columns(self, columns: Mapping[int, Column]) -> None:
+        for at, column in columns.items():
+            self._add_columns(dict(zip(_key_names([at]), (column.type, "", ""), strict=True)))
+
+    def fill(self, ids: Sequence[str], records: Sequence[Any], plains: Sequence[Any]) -> None:
+        """Store the cells that the rows of ``ids`` may lack. No count and no SQLite index depends on them."""
+        names = _key_names(self._keyless)
+        cells: list[Sequence[Cell]] = []
+        for at in self._keyless:
+            cells += indexed_cells_of(self._values(self.indexed[at], records, plains), self.indexed[at].type)
+        for at, column in enumerate(self._others if self.summary.has_all_columns else (), len(self.indexed)):
+            names.append(f"c{at}")
+            cells.append(cells_of(self._values(column, records, plains), column.type))
+        if names:
+            # All these rows exist. An UPDATE would take twice as long, since it needs a run for each.
+            assignments = ", ".join(f"{name} = excluded.{name}" for name in names)
+            rows = [*zip(ids, *cells, strict=True)]
+            self._insert(["id", *names], rows, f" ON CONFLICT (id) DO UPDATE SET {assignments}")
+            self.uncommitted += len(rows)
+
+    def finish_keys(self) -> None:
+        """Index and count the keys of the new indexed fields, which all rows have now."""
+        for at in self._keyless:
+            self._create_indexes(at)
+            self.kind_counts[at].update(self._select(f"substr(d{at}, 1, 1), count(*)", [], "GROUP BY 1"))
+        self.summary.keyless = 0
+        self.summary.analysed = 0  # the statistics lack these indexes
+        self.uncommitted += 1
 
     # -- scanned fields ------------------------------------------------------------------------------------------------
 
@@ -153,11 +232,7 @@ class MirrorTable:
         The summary names the fields only at the end. So an error leaves unused columns, which the next call fills.
         """
         columns = dict(map(self._scanned_column, fields))
-        present = {name for _, name, *_ in self.database.execute(f"PRAGMA table_info({self._table})")}
-        for at, column in columns.items():
-            for name, affinity in zip(_key_names([at]), (column.type, "", ""), strict=True):
-                if name not in present:
-                    self.database.write(f"ALTER TABLE {self._table} ADD COLUMN {name} {affinity}")
+        self._add_key_columns(columns)
         self.uncommitted += self.summary.valid
 
         update = f"UPDATE OR FAIL {self._table} SET {_assignments(_key_names(columns))} WHERE rowid = ?"
@@ -179,9 +254,8 @@ class MirrorTable:
     # -- for SQL -------------------------------------------------------------------------------------------------------
 
     def add_other_columns(self) -> None:
-        """Add a column for each field that is not indexed. It is NULL in the present rows until they are replaced."""
-        for at, column in enumerate(self._others, len(self.indexed)):
-            self.database.write(f"ALTER TABLE {self._table} ADD COLUMN c{at} {column.type}")
+        """Add a column for each field that is not indexed. The present rows need ``fill``."""
+        self._add_columns({f"c{at}": column.type for at, column in enumerate(self._others, len(self.indexed))})
         self.summary.has_all_columns = True
         self.uncommitted += 1
 
@@ -222,8 +296,14 @@ class MirrorTable:
         return [*map(attrgetter(column.name), records)]
 
     def stored_rows(self, ids: Sequence[str]) -> list[Row]:
+        any_between = f"SELECT 1 FROM {self._by_id} WHERE id BETWEEN ? AND ? LIMIT 1"
+        if len(ids) > ROWS_TOGETHER and not self.database.execute(any_between, (min(ids), max(ids))).fetchall():
+            return []  # as in a load in the order of the ids
         select = f"SELECT {', '.join(self._names())} FROM {self._by_id} WHERE id IN ({_params(ids)})"
         return self.database.execute(select, ids).fetchall()
+
+    def has_row(self, id: str) -> bool:
+        return bool(self.database.execute(f"SELECT 1 FROM {self._by_id} WHERE id = ?", (id,)).fetchall())
 
     def stored_unfit(self, ids: Sequence[str]) -> list[str]:
         if not self.summary.invalid:
@@ -255,7 +335,7 @@ class MirrorTable:
         if updated:  # in place, so that an edit does not reorder the result of a statement without ORDER BY
             self._update(replaced, updated)
         if inserted:
-            self._insert(inserted)
+            self._insert(self._names(), inserted)
         self._count(deleted + replaced, -1)
         self._count(inserted + updated, 1)
         return len(deleted) + len(updated) + len(inserted)
@@ -268,16 +348,16 @@ class MirrorTable:
         update = f"UPDATE {self._by_id} SET {_assignments(self._names()[first:])} WHERE id = ?"
         self.database.write(update, [(*row[first:], row[0]) for row in rows])
 
-    def _insert(self, rows: list[Row]) -> None:
+    def _insert(self, names: list[str], rows: list[Row], rest: str = "") -> None:
         """Insert many rows with each statement, since each run of one releases the GIL and opens all SQLite indexes."""
         # With FAIL, SQLite needs no journal to undo a statement.
-        insert = f"INSERT OR FAIL INTO {self._table} ({', '.join(self._names())}) VALUES "
+        insert = f"INSERT OR FAIL INTO {self._table} ({', '.join(names)}) VALUES "
         values = f"({_params(rows[0])})"
         size = max(1, min(ROWS_TOGETHER, PARAMETERS_MAX // len(rows[0])))
         whole = len(rows) - len(rows) % size
         groups = [[*chain.from_iterable(rows[at : at + size])] for at in range(0, whole, size)]
-        self.database.write(insert + ", ".join([values] * size), groups)
-        self.database.write(insert + values, rows[whole:])
+        self.database.write(insert + ", ".join([values] * size) + rest, groups)
+        self.database.write(insert + values + rest, rows[whole:])
 
     def _names(self) -> list[str]:
         """The columns of a ``Row``. SQLite has them in the order in which they were added."""
@@ -290,6 +370,8 @@ class MirrorTable:
         """Update the summary. ``step`` is 1 for new rows, and -1 for former ones."""
         self.summary.valid += step * len(rows)
         for at, kinds in enumerate(self.kind_counts.values() if rows else ()):
+            if at in self._keyless:
+                continue
             for detail, count in Counter(map(itemgetter(_FIRST_DETAIL + 3 * at), rows)).items():
                 if type(detail) is not str or not detail:
                     raise sqlite3.DatabaseError("a row in the table's SQLite copy is damaged")
@@ -442,12 +524,12 @@ class MirrorTable:
                 last = max(last, position_of(id))
         return last
 
-    def ids_between(self, start: bytes, end: bytes, limit: int) -> list[str]:
-        """The first ids from the position ``start`` to before ``end``, valid or not."""
+    def ids_between(self, start: bytes, end: bytes, limit: int, only_valid: bool = False) -> list[str]:
+        """The first ids from the position ``start`` to before ``end``."""
         rest = "AND (length, id) >= (?, ?) AND (length, id) < (?, ?) ORDER BY length, id LIMIT ?"
         limits = (*_length_and_id(start), *_length_and_id(end), limit)
         ids: list[str] = []
-        for select, parameters in self._sources():
+        for select, parameters in self._sources()[: 1 if only_valid else None]:
             ids += map(_id_of, self.database.execute(f"{select} {rest}", (*parameters, *limits)))
         return sorted(ids, key=position_of)[:limit] if self.summary.invalid else ids
 
@@ -457,7 +539,7 @@ class MirrorTable:
         """The ids with the lowest and the highest value of each indexed field. A changed rule often shows there."""
         return [
             id
-            for at in range(len(self.indexed))
+            for at in range(self._keyless.start)
             for direction in ("ASC", "DESC")
             for (id,) in self._select("id", [Span(at)], f"ORDER BY c{at} {direction} LIMIT 1")
         ]
@@ -486,6 +568,14 @@ class MirrorTable:
 
 def _key_names(columns: Iterable[int]) -> list[str]:
     return [f"{part}{at}" for at in columns for part in "cda"]
+
+
+def _other_names(indexed: int, others: Sequence[str]) -> dict[tuple[str, str], str]:
+    """The columns that fields without an index can have, by field and part: "cell" for SQL, or a letter for scans."""
+    names = {(field, "cell"): f"c{at}" for at, field in enumerate(others, indexed)}
+    for at, field in enumerate(others, indexed + len(others)):
+        names |= {(field, part): f"{part}{at}" for part in "cda"}
+    return names
 
 
 def _assignments(names: Iterable[str]) -> str:

@@ -38,6 +38,7 @@ from crdt.typed.plain import SCALARS, unchecked_plain
 from crdt.typed.round_trip import changes, refuse_losses
 from crdt.types.placeholders import EMPTY
 
+CHECKED_TOGETHER = 256  # records that are read back at once. More objects would start Python's garbage collector
 _TYPED_KINDS = frozenset({"leaf", "choice", "union", "list", "tuple", "dict", "structure"})
 
 # Matches one step in the path of a ``Mismatch``: an index, a key in brackets, or a dot and a name.
@@ -141,7 +142,9 @@ class Model:
         except Exception:  # noqa: BLE001 - ``checked`` has the better error
             return None
         has_all_fields = set(map(len, plains)) == {len(self.shape.fields)}
-        return plains if has_all_fields and _is_equal(self._converted_all(plains), records) else None
+        parts = (slice(at, at + CHECKED_TOGETHER) for at in range(0, len(records), CHECKED_TOGETHER))
+        are_equal = (_is_equal(self._converted_all(plains[part]), records[part]) for part in parts)
+        return plains if has_all_fields and all(are_equal) else None
 
     def checked_as(self, id: str, record: Any, sources: Sources | None = None) -> Value:
         """Like ``checked``, for the record with this id."""

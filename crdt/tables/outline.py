@@ -101,7 +101,7 @@ def outline_of(model: Model) -> Outline:
     """Return the schema of ``model``, for a node that lacks its class."""
     writer = _TypeWriter()
     described = writer.describe(model.root, (), ())
-    return Outline(_shape_outlines(model.shape), described, writer.is_complete)
+    return Outline(shape_outlines(model.shape), described, writer.is_complete)
 
 
 def has_validators(model: Model) -> bool:
@@ -117,7 +117,7 @@ def has_validators(model: Model) -> bool:
     return any("" in settings or "func" in settings for settings in map(_settings_of, metadata))
 
 
-def _shape_outlines(root: Shape) -> tuple[ShapeOutline, ...]:
+def shape_outlines(root: Shape) -> tuple[ShapeOutline, ...]:
     shapes = [root]
     for shape in shapes:
         parts = dict.fromkeys((*shape.fields.values(), shape.entries))

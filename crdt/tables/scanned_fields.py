@@ -67,19 +67,19 @@ def scannable_fields(model: PlainModel) -> dict[str, str]:
         outline = model.outline  # the node runs none of a client's code
     else:
         assert isinstance(model, Model)
-        if not names or has_validators(model) or isfunction(model.cls.__getattribute__):
+        if not names or has_validators(model):
             return {}
-        names = {name for name in names if _is_plain(model, name)}
+        names = {name for name in names if is_plain(model, name)}
         outline = outline_of(model)
     types = {field.name: field.type.kind for field in outline.type.fields}
     return {name: kind for name, kind in types.items() if name in names and kind != "Decimal"}
 
 
-def _is_plain(model: Model, field: str) -> bool:
+def is_plain(model: Model, field: str) -> bool:
     """Whether no factory or property makes the values of ``field``, and no method of an enum compares them."""
     attribute = getattr_static(model.cls, field, None)
     is_property = isdatadescriptor(attribute) and not ismemberdescriptor(attribute)
-    if is_property or field in factories_of(model.cls):
+    if is_property or isfunction(model.cls.__getattribute__) or field in factories_of(model.cls):
         return False
     choices = without_none(model.forms[field]).choices
     return not any(isfunction(getattr(type(choice), method)) for choice in choices for method in _COMPARISONS)

@@ -207,13 +207,16 @@ class Indexes:
         if index.is_saved or not self._may_use_file:
             return
         from crdt.tables.mirror_database import Failure
-        from mesh.state.disk.index_definition import definition_of, has_own_code
+        from crdt.tables.signature import signature_of
+        from mesh.state.disk.index_definition import VERSION, definition_of, has_own_code
 
         self._mirror = index.mirror
         if not index.mirror.is_in_file:
             self._open_file(index.mirror)
+        if not self._may_use_file:
+            return
         try:
-            is_resumed = self._may_use_file and index.resume(self._state.doc, definition_of(index.model))
+            is_resumed = index.resume(self._state.doc, definition_of(index.model), signature_of(index.model, VERSION))
         except (Failure, UnicodeDecodeError, KeyError, msgspec.DecodeError):
             self.discard()
             return

@@ -1,0 +1,230 @@
+"""An index keeps its rows when the program adds an index or a field, and answers as one that was built anew."""
+
+import asyncio
+import enum
+import shutil
+from dataclasses import dataclass, field, make_dataclass
+from random import Random
+from typing import Literal
+
+import msgspec
+import pydantic
+import pytest
+
+from crdt.tables import index as indexes
+from crdt.tables.index import mirror_of
+from crdt.tables.model import model_of
+from crdt.tables.outline import outline_of
+from crdt.tables.outlined_model import outlined_model
+from crdt.tables.signature import signature_of
+from gossamer import Range
+from gossamer.crdt import Document
+from tests.mesh.state.test_large_tables import SEEDS, Sale, node_in, settled, some_sales, state_of
+from tests.mesh.state.test_sql_properties import copy_at_rest
+
+pytestmark = pytest.mark.usefixtures("small_blocks", "scanned_fields")
+
+VALUES = {int: [0, 1, 5], str: ["a", "b", "ä"]}
+FIELDS = {"till": str, "cents": int, "units": int, "note": str, "shop": str, "tax": int}
+
+
+class Versions:
+    """A program whose model changes between its runs. ``stored`` has the fields that each record really stores."""
+
+    def __init__(self, rng):
+        self.rng = rng
+        self.fields = {"till": (str, "a"), "cents": (int, 0)}  # the type and the default of each
+        self.stored = {}
+
+    def next_model(self):
+        rng = self.rng
+        name = rng.choice([*FIELDS])
+        if rng.random() < 0.15 and name not in ("till", "cents"):
+            self.fields.pop(name, None)
+        elif name not in self.fields or rng.random() < 0.3:
+            kind = FIELDS[name] if rng.random() < 0.8 else rng.choice([int, str])
+            self.fields[name] = kind, rng.choice(VALUES[kind])
+        if rng.random() < 0.3:
+            self.fields = dict(rng.sample([*self.fields.items()], len(self.fields)))
+        return make_dataclass(rng.choice(["Sale", "Sale", "Order"]), [(name, *it) for name, it in self.fields.items()])
+
+    def write(self, node, table, model):
+        rng = self.rng
+        new = {id for id in map(str, rng.sample(range(200), rng.choice([1, 30]))) if id not in self.stored}
+        for id in sorted(new):
+            self.stored[id] = {name: rng.choice(VALUES[kind]) for name, (kind, _) in self.fields.items()}
+        table.update({id: model(**self.stored[id]) for id in sorted(new)})
+        for id in rng.sample(sorted(self.stored), min(len(self.stored), 2)):  # as another version on a peer does
+            name = rng.choice([*FIELDS])
+            self.stored[id][name] = node.map("sales").map(id)[name] = rng.choice(VALUES[rng.choice([int, str])])
+        if rng.random() < 0.5:
+            id = rng.choice(sorted(self.stored))
+            del table[id], self.stored[id]
+
+    def expected(self):
+        records = {
+            id: {name: stored.get(name, default) for name, (_, default) in self.fields.items()}
+            for id, stored in sorted(self.stored.items())
+        }
+        fits = {id for id, it in records.items() if all(type(it[name]) is self.fields[name][0] for name in it)}
+        return {id: record for id, record in records.items() if id in fits}
+
+    async def check(self, node, table):
+        expected = self.expected()
+        assert [*table] == [*expected]
+        assert table.invalid().keys() == self.stored.keys() - expected.keys()
+        for name in self.rng.sample([*self.fields], 2):
+            value = self.rng.choice(VALUES[self.fields[name][0]])
+            assert [*table.select({name: value})] == [id for id, it in expected.items() if it[name] == value]
+            assert table.count({name: Range(value, None)}) == sum(it[name] >= value for it in expected.values())
+            assert [*table.select(order=name, limit=7)] == sorted(expected, key=lambda id: expected[id][name])[:7]
+        if self.rng.random() < 0.3:
+            rows = await node.sql("SELECT * FROM sales ORDER BY _id")
+            assert rows == [{"_id": id, **record} for id, record in expected.items()]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_queries_follow_new_fields_and_indexes_through_stops_and_kills(tmp_path, seed):
+    rng = Random(seed)
+    versions = Versions(rng)
+    data = tmp_path / "data"
+    killed = tmp_path / "killed"
+    for _ in range(8):
+        model = versions.next_model()
+        async with node_in(data) as node:
+            for _ in range(3):
+                table = node.table("sales", model, index=rng.sample([*versions.fields], rng.choice([0, 0, 1, 2])))
+                (index, *_) = reversed(state_of(node.space()).doc.stale.indexes["sales"].values())
+                for _ in range(rng.choice([0, 2, 12])):  # so that writes and the stop meet unfinished work
+                    index.step(state_of(node.space()).doc)
+                versions.write(node, table, model)
+                if rng.random() < 0.5:
+                    await versions.check(node, table)
+                if rng.random() < 0.5:
+                    await settled(node)
+                await asyncio.sleep(0)
+                if rng.random() < 0.15 and (data / "indexes").exists() and not killed.exists():
+                    copy_at_rest(node.space(), data / "indexes", killed)
+        if killed.exists():  # the index is older than the records
+            shutil.rmtree(data / "indexes")
+            killed.rename(data / "indexes")
+
+
+@pytest.fixture
+def read_ids(monkeypatch):
+    """The ids whose whole rows an index has made."""
+    ids = []
+    update_rows = indexes.Index._update_rows
+
+    def record(index, doc, table):
+        before = {*index._backlog.ids}
+        update_rows(index, doc, table)
+        ids.extend(before - {*index._backlog.ids})
+
+    monkeypatch.setattr(indexes.Index, "_update_rows", record)
+    return ids
+
+
+@pytest.mark.parametrize("name", ["Sale", "Renamed"])
+async def test_a_new_field_and_a_new_index_make_few_rows_again(tmp_path, read_ids, name):
+    async with node_in(tmp_path) as node:
+        node.table("sales", Sale, index="till").update(some_sales(range(700)))
+        node.map("sales").map("s7")["channel"] = 1
+        await settled(node)
+        await node.sql("SELECT * FROM sales")
+    model = make_dataclass(name, [("channel", str, "shop")], bases=(Sale,))
+    model.__module__ = Sale.__module__
+    read_ids.clear()
+    async with node_in(tmp_path) as node:
+        sales = node.table("sales", model, index=("till", "cents"))
+        assert sales.count({"cents": 0}) == 99
+        assert await node.sql("SELECT channel, count(*) AS n FROM sales GROUP BY 1") == [{"channel": "shop", "n": 699}]
+        assert mirror_of(state_of(node.space()).doc).is_in_file
+    assert "s7" in read_ids and len(read_ids) < 100
+
+
+async def test_a_model_begins_with_the_rows_of_one_that_is_in_use(tmp_path, read_ids):
+    async with node_in(tmp_path) as node:
+        sales = node.table("sales", Sale, index="till")
+        sales.update(some_sales(range(700)))
+        await settled(node)
+        sales["s1"] = Sale("z", 1)
+        assert sales.count({"till": "z"}) == 1
+        sales["s2"] = Sale("z", 1)
+        read_ids.clear()
+        later = node.table("sales", make_dataclass("Later", [("tax", int, 0)], bases=(Sale,)), index="till")
+        assert [*later.select({"till": "z"})] == [*sales.select({"till": "z"})] == ["s1", "s2"]
+    assert len(read_ids) < 100
+
+
+async def test_a_load_is_not_read_back_unless_a_record_has_changed_since(tmp_path, monkeypatch):
+    read = []
+    plain_records = indexes.plain_records
+    monkeypatch.setattr(indexes, "plain_records", lambda *args: read.extend(args[2]) or plain_records(*args))
+    async with node_in(tmp_path) as node:
+        sales = node.table("sales", Sale, index="cents")
+        sales.update(some_sales(range(300)))
+        sales["s5"] = Sale("a", 99)
+        del sales["s6"]
+        assert [*sales.select({"cents": 99})] == ["s5"]
+        assert len(sales) == 299
+    assert "s5" in read and len(read) < 30
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Strict(msgspec.Struct):
+    size: int
+
+
+class Lax(pydantic.BaseModel):
+    size: int
+
+
+@dataclass
+class Checked:
+    size: int
+
+    def __post_init__(self):
+        assert self.size
+
+
+def dataclass_of(*fields, **namespace):
+    return make_dataclass("Item", fields, namespace=namespace)
+
+
+@pytest.mark.parametrize(
+    ("former", "later"),
+    [
+        (dataclass_of(("size", int, 0)), dataclass_of(("size", int, 1))),
+        (dataclass_of(("size", int)), dataclass_of(("size", int | None))),
+        (dataclass_of(("size", int)), dataclass_of(("size", int), ("weight", int))),
+        (dataclass_of(("size", int), ("weight", int, 0)), dataclass_of(("size", int))),
+        (dataclass_of(("size", Literal["red"])), dataclass_of(("size", Colour))),
+        (dataclass_of(("size", int, field(default_factory=int))),) * 2,
+        (dataclass_of(("size", int)), dataclass_of(("size", int), __getattribute__=lambda *_: 1)),
+        (Strict, Lax),
+        (dataclass_of(("size", int)), Checked),
+    ],
+)
+def test_a_model_that_may_read_an_indexed_field_differently_reuses_no_rows(former, later):
+    before, after = (signature_of(model_of(cls), b"") for cls in (former, later))
+    assert after is None or after.keys_gained_since(before, ["size"]) is None
+
+
+@pytest.mark.parametrize(("default", "gained"), [(0, ["tax"]), (None, None)])
+def test_a_clients_model_gains_a_field_only_with_a_default_of_its_type(default, gained):
+    models = (Sale, make_dataclass("Sale", [("tax", int, default)], bases=(Sale,)))
+    before, after = (signature_of(outlined_model(outline_of(model_of(cls)).encode()), b"") for cls in models)
+    assert after.keys_gained_since(before, ["cents"]) == gained
+
+
+def test_a_document_in_memory_keeps_its_rows_for_a_new_index(read_ids):
+    doc = Document("a")
+    doc.table("sales", Sale).update(some_sales(range(70)))
+    assert doc.table("sales", Sale).count({"cents": 1}) == 10
+    read_ids.clear()
+    assert doc.table("sales", Sale, index="cents").count({"cents": 1}) == 10
+    assert not read_ids
