@@ -1,0 +1,27 @@
+"""loky's reusable executor, on which joblib runs.
+
+Promise: the README calls it a "deadlock free implementation" that reports crashes of workers as errors,
+and ``get_reusable_executor`` replaces a broken executor.
+
+The simulator cannot run loky's own start method, so this uses "spawn". Without psutil, loky would run pgrep.
+"""
+
+from contextlib import suppress
+
+from loky import BrokenProcessPool, get_reusable_executor
+from pools import PAGES, check_batches, finish_batch, render
+
+from gossamer.sim import World, scenario
+
+
+def render_pages() -> None:
+    while True:
+        with suppress(BrokenProcessPool):
+            executor = get_reusable_executor(2, context="spawn")
+            finish_batch([executor.submit(render, page) for page in PAGES])
+
+
+@scenario(isolated=True)
+def test_loky(world: World) -> None:
+    """A batch returns or raises, and later batches succeed."""
+    check_batches(world, "test_loky:render_pages", "loky")
