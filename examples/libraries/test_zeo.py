@@ -6,6 +6,7 @@ all clients". A transaction that holds the commit lock for longer than the serve
 
 import sys
 import time
+from importlib import import_module
 
 import pytest
 import transaction
@@ -44,6 +45,7 @@ def count(committed: list, recent: list) -> None:
 @scenario(isolated=True)
 def test_zeo(world: World) -> None:
     """Two clients increment a counter. No value is committed twice, and both commit again."""
+    import_module("ZEO.asyncio.client").local_random.seed(0)  # it was created before the world
     committed, first, second = [], [], []
     # Without a timeout, a client that loses power during a commit keeps the server's commit lock.
     options = ["--address=0.0.0.0:8100", "--filename=Data.fs", "--timeout=10"]
