@@ -15,51 +15,27 @@ from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import DataOfAnotherMesh
 from mesh.base.pinned_path import PinnedPath
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED
-from mesh.control import node_requests
 from mesh.control.client import folder_locks
 from mesh.control.client.background import PerProcess, SharedThread
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Memory
 from mesh.control.client.folder_connection import FolderConnection
 from mesh.control.client.local_node import Admission, ask_directory
-from mesh.control.socket_extension import ControlSocket
 from mesh.core.blocking import Blocking
-from mesh.core.known_addresses import Known
-from mesh.core.runtime import Runtime
-from mesh.node import Node
-from mesh.state.replica.logs.secret_change import without_secret
-from mesh.transport.base import Env, Storage, StorageInUse
-from mesh.transport.identity import Mesh
-from mesh.transport.mesh_keys import admission
+from mesh.transport.base import Env, StorageInUse
+from mesh.transport.mesh_keys import admission, spelled
 from mesh.transport.offload import offloaded
 from mesh.transport.runtime.process_forks import keep
 from mesh.transport.system.program_end import is_exit_delayed
 
-
-class _HostedNode(Node):
-    """A node that a client has started."""
-
-    is_takeover = False
-
-    def _mesh_without_invitation(self, storage: Storage, mesh: Mesh) -> Mesh:
-        # A notebook may inherit the directory at any moment, and must not then cut it off or open it to strangers.
-        if self._secret is None and without_secret(storage, mesh) is not None:
-            raise ValueError(
-                f"{self._data} belongs to a mesh with a secret, and no other process runs its node: "
-                "give this client secret_file=…, or start the app first. Nothing was changed"
-            )
-        return mesh
-
-    async def _wait_for_comparison(self, runtime: Runtime, known: Known) -> None:
-        # The wait protects a directory that was restored, which the previous host has ruled out.
-        if not self.is_takeover:
-            await super()._wait_for_comparison(runtime, known)
+if TYPE_CHECKING:
+    from mesh.hosted_node import HostedNode
 
 
 class _Host:
@@ -72,7 +48,7 @@ class _Host:
         self.edits = folder_locks.EditLock()
         self.published: Admission | None = None  # for other simulated processes, which have no socket to ask at
         self._turn = asyncio.Lock()  # for one start or stop at a time
-        self._node: Node | None = None
+        self._node: HostedNode | None = None
         self._running = AsyncExitStack()
 
     async def admission(self) -> Admission | None:
@@ -83,9 +59,9 @@ class _Host:
             if self._node._context is None:  # the program has stopped it through ``Node.running``
                 await self._stop()
                 return None
-            return Admission.of(await node_requests.Admission().answer(self._node))
+            return await self._node._admission_for_clients()
 
-    async def start(self, node: Node, lock: AbstractContextManager[object]) -> bool:
+    async def start(self, node: HostedNode, lock: AbstractContextManager[object]) -> bool:
         async with self._turn, AsyncExitStack() as running:
             if self._node is not None:
                 return True
@@ -94,11 +70,11 @@ class _Host:
             try:
                 running.enter_context(lock)
                 await running.enter_async_context(node)
-                running.push_async_callback(ControlSocket.of(node)._finish_commands)
+                running.push_async_callback(node._finish_commands)
             except (BlockingIOError, StorageInUse):
                 return False
             if SIMULATED.get() is not None:
-                self.published = Admission.of(await node_requests.Admission().answer(node))
+                self.published = await node._admission_for_clients()
             self._node = node
             self._running = running.pop_all()
             return True
@@ -158,8 +134,10 @@ class SharedFolder:
         }
         secret_file = self._options.pop("secret_file", None)
         self._options["secret"] = given_secret(self._options.get("secret"), secret_file)
-        self._has_secret = _HostedNode(data=data, **self._options)._secret is not None
-        self._options["extensions"] = [*self._options.get("extensions", ()), ControlSocket]
+        if _are_plainly_valid(data, self._options):
+            self._has_secret = self._options["secret"] is not None
+        else:
+            self._has_secret = _new_node(data, self._options)._secret is not None
         given = Path(data).expanduser()
         self._path: Callable[[], Path] = PinnedPath(given) if SIMULATED.get() is None else lambda: given
         self._joined: tuple[_Hosts, _Host] | None = None
@@ -214,12 +192,17 @@ class SharedFolder:
             return False
         hosts, host = self._joined
         thread = hosts.get()
-        node = _HostedNode(data=self._path(), **self._options)
-        node.is_takeover = is_takeover
-        node._blocking = Blocking(node, thread)  # for ``Node.running``
-        thread.grace_s = max(thread.grace_s, node._config.grace_s)
-        lock = folder_locks.hosting(self._path()) if SIMULATED.get() is None else nullcontext()
-        return await thread.call(partial(host.start, node, lock))
+
+        async def start_node() -> bool:
+            """On the host's thread, since importing a node would block the program's event loop."""
+            node = _new_node(self._path(), self._options)
+            node.is_takeover = is_takeover
+            node._blocking = Blocking(node, thread)  # for ``Node.running``
+            thread.grace_s = max(thread.grace_s, node._config.grace_s)
+            lock = folder_locks.hosting(self._path()) if SIMULATED.get() is None else nullcontext()
+            return await host.start(node, lock)
+
+        return await thread.call(start_node)
 
     def check(self, running: Admission) -> None:
         mesh = running.mesh
@@ -242,3 +225,20 @@ class SharedFolder:
 
     def _key(self) -> str:
         return os.path.realpath(self._path())
+
+
+def _new_node(data: str | PathLike[str], options: Mapping[str, Any]) -> HostedNode:
+    from mesh.hosted_node import HostedNode
+
+    return HostedNode(data=data, **options)
+
+
+def _are_plainly_valid(data: object, options: Mapping[str, Any]) -> bool:
+    """Whether ``Node`` is sure to accept these arguments. A client then imports it only if it becomes the host."""
+    secret = options["secret"]
+    return (
+        options.keys() <= {"mesh", "secret"}
+        and isinstance(options.get("mesh", ""), str)
+        and (secret is None or (isinstance(secret, str | bytes) and bool(spelled(secret))))
+        and (isinstance(data, Path) or (isinstance(data, str) and bool(data.strip())))
+    )

@@ -48,7 +48,7 @@ CORES = (
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/compat/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
-    "mesh/base/machines.py",
+    "mesh/base/machines.py", "mesh/base/member_state.py",
     "mesh/state/holders/placement.py", "mesh/state/holders/audience.py", "mesh/messaging/topics/segments.py",
     "mesh/protocol/*",
     "mesh/extensions/consensus/raft/*",

@@ -1,7 +1,12 @@
-"""A node loads no heavy module that it does not use. Each would cost every program time and memory."""
+"""Nodes and clients load no heavy module that they do not use. Each would cost every program time and memory."""
 
 import subprocess
 import sys
+from pathlib import Path
+
+import pytest
+
+from gossamer import ControlSocket, Node
 
 HEAVY = {
     "aiohttp.web",
@@ -44,3 +49,62 @@ def test_two_nodes_that_share_a_write_import_no_heavy_module():
     loaded = subprocess.run([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, text=True, check=True).stdout
     assert "mesh.node" in loaded.split()
     assert not HEAVY.intersection(loaded.split())
+
+
+SECRET = "the-secret-of-these-tests-0123456789"
+
+# A client needs none of these modules, and none of those below them.
+HEAVY_FOR_CLIENTS = {
+    *(HEAVY - {"crdt.tables.table"}),
+    "mesh.base.wire",
+    "mesh.core.config",
+    "mesh.core.extension",
+    "mesh.core.node",
+    "mesh.core.runtime",
+    "mesh.messaging",
+    "mesh.node",
+    "mesh.protocol",
+    "mesh.state",
+    "sqlite3",
+}
+
+COMMAND = """
+import asyncio, sys
+from dataclasses import dataclass
+from gossamer import Client
+
+@dataclass
+class Sale:
+    item: str
+
+def blocking(client):
+    with client as connected:
+        connected.table("sales", Sale).add(Sale("tea"))
+
+async def with_asyncio(client):
+    async with client:
+        await client.table("sales", Sale).add(Sale("tea"))
+
+folder, address, secret = sys.argv[1:]
+{call}
+print(*sys.modules)
+"""
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "blocking(Client(data=folder))",
+        "asyncio.run(with_asyncio(Client(data=folder)))",
+        "blocking(Client(data=folder, node=True, secret=secret))",
+        "blocking(Client(address, secret=secret))",
+    ],
+    ids=["blocking", "asyncio", "beside a host", "by address"],
+)
+def test_a_command_that_writes_through_a_node_imports_no_heavy_module(call: str, tmp_path: Path) -> None:
+    with Node(secret=SECRET, data=tmp_path, listen="127.0.0.1:0", discovery=False, extensions=[ControlSocket]) as node:
+        line = [sys.executable, "-c", COMMAND.format(call=call), str(tmp_path), node.addresses[0], SECRET]
+        loaded = subprocess.run(line, stdout=subprocess.PIPE, text=True, check=True).stdout.split()
+        assert len(node.map("sales")) == 1
+    assert "mesh.client" in loaded
+    assert not HEAVY_FOR_CLIENTS.intersection(loaded)

@@ -12,6 +12,7 @@ from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import CLONE_REMEDY
 from mesh.transport.identity import NodeId
 
+UNREACHED = "this node reaches no member of its mesh"
 ON_MESSAGE = "on_message"  # the name of message handlers in errors, where a request has a name of its own
 StorageFailed = StorageFault
 """Another name of ``StorageFault``."""

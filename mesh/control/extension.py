@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.core.extension import Context, Extension
+from mesh.core.extension import PROTOCOL_VERSION, Context, Extension
 from mesh.core.member_health import Lags
 from mesh.core.metrics import EMPTY, Fill, Unit
 from mesh.transport.base import Link
@@ -34,6 +34,8 @@ class AgentListing(Protocol):
 
 class ClientsExtension(Extension):
     """Creates the server when the first client connects."""
+
+    protocol_version = PROTOCOL_VERSION  # members report it to their clients
 
     def __init__(self) -> None:
         self._server: ClientServer | None = None

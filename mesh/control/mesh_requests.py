@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.control.extension import ClientsExtension
 from mesh.core.control_request import ControlQuery, ControlStream
-from mesh.core.extension import Context
-from mesh.core.membership import PROTOCOL_VERSION, Member
-from mesh.core.node import CoreNode
+from mesh.core.membership import Member
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
+
+if TYPE_CHECKING:
+    from mesh.control.extension import ClientsExtension
+    from mesh.core.extension import Context
+    from mesh.core.node import CoreNode
 
 GATHER_S = 0.05  # changes within this time are one message
 
@@ -37,6 +39,13 @@ class Changes(msgspec.Struct):
     version: int = 0
 
 
+def clients_of(node: CoreNode) -> ClientsExtension:
+    """Return the extension that serves the clients of ``node``. It is imported late, since it loads a whole node."""
+    from mesh.control.extension import ClientsExtension
+
+    return ClientsExtension.of(node)
+
+
 def to_plain(value: Any) -> Any:
     """Convert a structure of these requests to plain values."""
     return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=bytes)
@@ -51,7 +60,7 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
     """All members and agents, and then what changes: a stream of ``Changes``."""
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        extension = ClientsExtension.of(node)
+        extension = clients_of(node)
         context = extension.context
         changed = asyncio.Event()
         known = Changes({}, {})
@@ -66,7 +75,7 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
                 agents = {} if extension.agents is None else {**extension.agents.by_key()}
                 now = Changes({str(each.id): each for each in node.members()}, agents)
                 changes = _changes(known.members, now.members), _changes(known.agents, now.agents)
-                yield to_plain(_with_rights(context, *changes))
+                yield to_plain(_with_rights(extension, *changes))
                 known = now
                 await changed.wait()
                 await asyncio.sleep(GATHER_S)
@@ -85,7 +94,7 @@ class Attach(ControlQuery, frozen=True, tag="attach"):
     is_resuming: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
-        extension = ClientsExtension.of(node)
+        extension = clients_of(node)
         extension.is_attached = True
         extension.has_taken_over |= self.is_resuming
         return True
@@ -95,13 +104,14 @@ class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
     """``Changes`` without members and agents. A client requests this after a refusal, since its stream may lag."""
 
     async def answer(self, node: CoreNode) -> Any:
-        return to_plain(_with_rights(ClientsExtension.of(node).context, {}, {}))
+        return to_plain(_with_rights(clients_of(node), {}, {}))
 
 
-def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
+def _with_rights(extension: ClientsExtension, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
+    context = extension.context
     is_revoked = context.rights.guard is not None and context.rights.guard.is_out
     is_outside = context.rights.sees_less_than_caller()
-    return Changes(members, agents, _stronger(context), is_outside, is_revoked, PROTOCOL_VERSION)
+    return Changes(members, agents, _stronger(context), is_outside, is_revoked, extension.protocol_version)
 
 
 def _stronger(context: Context) -> list[str]:

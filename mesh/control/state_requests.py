@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
 from crdt import Document, TypeClash
-from mesh.base.dangers import Danger
+from mesh.base.errors import UNREACHED
 from mesh.core.control_request import (
     ControlQuery,
     ControlRequest,
@@ -19,10 +19,12 @@ from mesh.core.control_request import (
     NotSo,
     Seconds,
 )
-from mesh.core.extension import UNREACHED
-from mesh.core.node import CoreNode
-from mesh.state.space import Space
 from mesh.trust.policy import Need, space_need
+
+if TYPE_CHECKING:
+    from mesh.base.dangers import Danger
+    from mesh.core.node import CoreNode
+    from mesh.state.space import Space
 
 Key: TypeAlias = Annotated[str, Meta(max_length=512)]
 Amount: TypeAlias = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]

@@ -14,11 +14,12 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
+from mesh.base.member_state import MemberState
 from mesh.core.context_rights import ContextRights
-from mesh.core.membership import Member, member_of
+from mesh.core.member_methods import member_of
+from mesh.core.membership import Member
 from mesh.core.runtime import Runtime
 from mesh.protocol.effects import Announce
-from mesh.protocol.members import MemberState
 from mesh.protocol.record import Keeping, Status
 from mesh.state.members.majority import shortfall
 from mesh.transport.base import SECOND

@@ -1,22 +1,25 @@
 """The base classes of the requests that commands and clients send to a running node.
 
-One class defines both the fields of a request and the method that answers it on the node.
+One class defines both the fields of a request and the method that answers it on the node. Clients import some of
+the modules with requests, so those import the parts of a node only for type checkers.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
-from typing import Annotated, Any, ClassVar, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
 from mesh.base.dangers import Danger
-from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
 from mesh.trust.statements import Role
+
+if TYPE_CHECKING:
+    from mesh.core.node import CoreNode
 
 Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000)]  # rows in one answer
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]

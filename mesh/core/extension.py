@@ -36,6 +36,7 @@ from mesh.protocol.joining import JOIN_S as JOIN_S
 from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.joining import Awaited
+from mesh.protocol.record import PROTOCOL_VERSION as PROTOCOL_VERSION
 from mesh.state.disk.volume import CACHE_STORE as CACHE_STORE
 from mesh.state.space import Space
 from mesh.state.store import Store

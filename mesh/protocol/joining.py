@@ -32,6 +32,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal, Protocol, TypeVar, assert_never
 
+from mesh.base.errors import UNREACHED as UNREACHED
 from mesh.protocol.effects import Slot
 
 JoinState = Literal["searching", "syncing", "joined", "alone", "unreached"]
@@ -80,7 +81,6 @@ TOGETHER_S = 2.0  # members that start together with this node have announced th
 RECORD_S = 2.0  # a new neighbour has sent its record by then, which takes one round trip
 CATCH_UP_S = 15.0  # a call without a timeout waits this long for the logs that it needs
 
-UNREACHED = "this node reaches no member of its mesh"
 UNKNOWN_MEMBERS = "the members of the unreached mesh"  # replaces the names in a list of members that did not answer
 CHECK_MEMBERS = "Check that a member runs and can be reached"
 

@@ -11,16 +11,14 @@ import enum
 from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
+from mesh.base.member_state import MemberState
 from mesh.protocol.record import MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # in a larger mesh, news and frames come in bursts and are batched
-
-MemberState: TypeAlias = Literal["alive", "suspect", "down", "left"]  # a ``State``, as observers read it
 
 
 class State(enum.IntEnum):

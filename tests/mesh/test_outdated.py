@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from gossamer import MeshUnreachable
-from mesh.control import mesh_requests, requests
-from mesh.core import membership
+from mesh.control import requests
+from mesh.control.extension import ClientsExtension
+from mesh.core import member_methods
 from mesh.protocol import record, roster
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
@@ -84,11 +85,11 @@ def test_an_outdated_member_that_is_only_remembered_blocks_nothing(world: World,
 
 @pytest.mark.parametrize("release", ["0.4", "0.5", "0.6"])
 def test_a_client_refuses_an_outdated_member(world: World, monkeypatch, release: str) -> None:
-    member_of = membership.member_of
+    member_of = member_methods.member_of
     requests_in = requests.requests_in
-    monkeypatch.setattr(mesh_requests, "PROTOCOL_VERSION", 0)
+    monkeypatch.setattr(ClientsExtension, "protocol_version", 0)
     if release == "0.4":
-        monkeypatch.setattr(membership, "member_of", lambda view: replace(member_of(view), machine=""))
+        monkeypatch.setattr(member_methods, "member_of", lambda view: replace(member_of(view), machine=""))
     if release == "0.5":
         monkeypatch.setattr(requests, "requests_in", lambda modules: {**requests_in(modules), "table-get-many": None})
     (old,) = start(world, 1, lambda agent: None)

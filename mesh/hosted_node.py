@@ -1,0 +1,46 @@
+"""The node of ``Client(data=…, node=True)``. Only a process that becomes the host needs this module."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from mesh.control import node_requests
+from mesh.control.client.local_node import Admission
+from mesh.control.socket_extension import ControlSocket
+from mesh.core.extension import Extension
+from mesh.core.known_addresses import Known
+from mesh.core.runtime import Runtime
+from mesh.node import Node
+from mesh.state.replica.logs.secret_change import without_secret
+from mesh.transport.base import Storage
+from mesh.transport.identity import Mesh
+
+
+class HostedNode(Node):
+    """A node that a client has started."""
+
+    is_takeover = False
+
+    def __init__(self, *, extensions: Iterable[type[Extension]] = (), **options: Any) -> None:
+        super().__init__(extensions=[*extensions, ControlSocket], **options)
+
+    async def _admission_for_clients(self) -> Admission:
+        return Admission.of(await node_requests.Admission().answer(self))
+
+    async def _finish_commands(self) -> None:
+        await ControlSocket.of(self)._finish_commands()
+
+    def _mesh_without_invitation(self, storage: Storage, mesh: Mesh) -> Mesh:
+        # A notebook may inherit the directory at any moment, and must not then cut it off or open it to strangers.
+        if self._secret is None and without_secret(storage, mesh) is not None:
+            raise ValueError(
+                f"{self._data} belongs to a mesh with a secret, and no other process runs its node: "
+                "give this client secret_file=…, or start the app first. Nothing was changed"
+            )
+        return mesh
+
+    async def _wait_for_comparison(self, runtime: Runtime, known: Known) -> None:
+        # The wait protects a directory that was restored, which the previous host has ruled out.
+        if not self.is_takeover:
+            await super()._wait_for_comparison(runtime, known)
