@@ -14,9 +14,8 @@ import pytest
 from mesh.transport.base import DialFailed, DialFault
 from mesh.transport.network import connection_limits
 from mesh.transport.network.certificate import client_context
-from mesh.transport.network.conduit import WebSocketConduit
+from mesh.transport.network.conduit import PATH, WebSocketConduit
 from mesh.transport.network.interfaces import Interface, system_interfaces
-from mesh.transport.network.listener import PATH
 from tests import inside
 from tests.transport.sockets import WAIT_S, End, Net
 

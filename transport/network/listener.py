@@ -22,13 +22,13 @@ from aiohttp.web_ws import WebSocketResponse
 
 from ..address import is_loopback, join_address
 from ..base import MESSAGE_BYTES_MAX
+from .aiohttp_conduit import AiohttpConduit
 from .aiohttp_internals import has_paused_reading
-from .conduit import CLOSE_S, WebSocketConduit
+from .conduit import CLOSE_S, PATH
 from .connection_limits import UPGRADE_S, Acceptor
 from .interfaces import Interface, Interfaces, reachable_hosts
 from .sockets import clamp_window
 
-PATH = "/gossamer/1"
 # The most accepted connections that are in their handshake (64 by default) or closing. Open links do not count, since
 # the node limits those of members and of clients itself.
 CONDUITS_MAX = 96
@@ -42,7 +42,7 @@ class WebSocketListener:
 
     def __init__(
         self, listeners: list[socket.socket], context: ssl.SSLContext, binding: bytes, *, interfaces: Interfaces,
-        serve: Callable[[WebSocketConduit], Awaitable[None]], free_slot: Callable[[], bool],
+        serve: Callable[[AiohttpConduit], Awaitable[None]], free_slot: Callable[[], bool],
     ) -> None:  # fmt: skip
         self._bound = [listener.getsockname()[:2] for listener in listeners]  # host and port
         self._binding = binding  # the hash of this node's certificate
@@ -50,7 +50,7 @@ class WebSocketListener:
         self._known: Sequence[Interface] = ()  # the interfaces as last read
         self._serve_conduit = serve  # runs an accepted conduit until it ends
         self._free_slot = free_slot  # aborts a conduit that is closing anyway; returns False if there is none
-        self._open: set[WebSocketConduit] = set()
+        self._open: set[AiohttpConduit] = set()
         self._server = server = _Server(self._serve)
         self._acceptor = server.acceptor = Acceptor(listeners, context, server)
 
@@ -107,7 +107,7 @@ class WebSocketListener:
         await upgrade.prepare(request)
         self._acceptor.admitted(request.protocol)
         peer = transport.get_extra_info("peername")
-        conduit = WebSocketConduit(
+        conduit = AiohttpConduit(
             upgrade, transport, remote=_address_text(peer), binding=self._binding,
             on_opened=request.protocol.open_up,
         )  # fmt: skip

@@ -6,11 +6,14 @@ import asyncio
 import contextlib
 import errno
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
 
 from ..runtime.process_forks import hold
 from ..system.network import allow_restart
 from .host_names import NAMES, HostAddress, HostResolver
+
+SocketFactory: TypeAlias = Callable[[tuple[Any, ...]], socket.socket]  # takes a row of ``getaddrinfo``
 
 BACKLOG = 256  # connections that wait in the kernel to be accepted
 UNSENT_BYTES = 256 << 10  # in the kernel's send queue: enough to fill a LAN, but little for a control frame to wait for
