@@ -60,6 +60,7 @@ class OpenEdit:
         self.ended: Future[None] = Future()
         self._thread = thread
         self._blocks: set[object] = set()
+        self._finished: set[object] = set()  # blocks that ``finish`` has removed, until their ``leave``
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = SimpleQueue()
         self._holds_until = 0.0  # by the clock of the loop
 
@@ -92,8 +93,24 @@ class OpenEdit:
         """
         self.run(partial(self._remove, *self._blocks))
 
+    def finish(self, block: object, write: Callable[[], None]) -> None:
+        """In the editing thread: call ``write`` on the loop, and end the block there in the same call."""
+
+        def write_and_remove() -> None:
+            try:
+                write()
+            finally:
+                self._remove(block)
+                self._finished.add(block)
+
+        self.run(write_and_remove)
+
     def leave(self, block: object) -> None:
-        """In the editing thread: a block has ended, or has failed to begin."""
+        """In the editing thread: a block has ended, or has failed to begin. This also follows ``finish``, which may
+        have been interrupted."""
+        if block in self._finished:
+            self._finished.remove(block)
+            return
         try:
             self.run(partial(self._remove, block))
         except Closed:

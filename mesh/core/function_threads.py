@@ -23,7 +23,7 @@ from mesh.core.blocking import Blocking, is_loop_bound, live_object
 from mesh.core.dropped_calls import NodeCalls
 from mesh.core.node import CoreNode
 from mesh.transport.system import at_fork
-from mesh.transport.system_env import LoopThread
+from mesh.transport.system_env import BorrowedLoop
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
 
@@ -292,7 +292,7 @@ _THREADS = _Threads()
 at_fork(_THREADS.forget)
 
 
-class RunningLoop(LoopThread):
+class RunningLoop(BorrowedLoop):
     """The loop that runs now, for a ``Blocking`` proxy in a function's thread."""
 
     def __init__(self) -> None:

@@ -32,6 +32,11 @@ OWN_SPACES = "mesh."  # the names of the spaces and stores of extensions begin w
 class SharedState:
     """Spaces and private records of one node. ``node.counter(k)`` is ``node.space("main").counter(k)``, and so on."""
 
+    # Programs call these before each access, as in ``node.counter("visits").increment()``. See ``blocking.py``.
+    _needs_no_task = (
+        "space", "counter", "bounded_counter", "register", "multi_value", "set", "flag", "map", "table", "list", "text",
+    )  # fmt: skip
+
     @abstractmethod
     def _running(self, what: str) -> Runtime:
         """Return the runtime, for the public call ``what``. Raises ``Closed``."""

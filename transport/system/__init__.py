@@ -27,7 +27,17 @@ if sys.platform == "win32":
 else:
     import resource
 
-__all__ = ["aside", "at_fork", "fetch_ahead", "host_name", "memory_bytes", "result_of", "uptime_s", "wall_s"]
+__all__ = [
+    "acquire_interruptibly",
+    "aside",
+    "at_fork",
+    "fetch_ahead",
+    "host_name",
+    "memory_bytes",
+    "result_of",
+    "uptime_s",
+    "wall_s",
+]
 
 T = TypeVar("T")
 
@@ -95,8 +105,24 @@ def aside(work: Callable[[], object]) -> Callable[[float], None]:
 
 def result_of(future: Future[T]) -> T:
     """Wait for ``future`` in a way that Ctrl-C interrupts."""
-    if sys.platform == "win32" and isinstance(time.monotonic, BuiltinFunctionType):  # not in virtual time
-        while threading.current_thread() is threading.main_thread() and not future.done():
+    if _must_poll():
+        while not future.done():
             with suppress(TimeoutError):
                 future.exception(INTERRUPT_POLL_S)
     return future.result()
+
+
+def acquire_interruptibly(lock: threading.Lock) -> None:
+    """Acquire ``lock`` in a way that Ctrl-C interrupts."""
+    timeout_s = INTERRUPT_POLL_S if _must_poll() else -1
+    while not lock.acquire(timeout=timeout_s):
+        pass
+
+
+def _must_poll() -> bool:
+    """Whether a wait of this thread would keep Ctrl-C from being handled."""
+    return (
+        sys.platform == "win32"
+        and isinstance(time.monotonic, BuiltinFunctionType)  # not in virtual time
+        and threading.current_thread() is threading.main_thread()
+    )

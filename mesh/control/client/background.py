@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 from mesh.base.simulated_process import SIMULATED
 from mesh.transport.runtime.process_forks import keep
 from mesh.transport.system import at_fork
-from mesh.transport.system_env import LoopThread
+from mesh.transport.system_env import BorrowedLoop, LoopThread
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class SharedThread:
 _SHARED = PerProcess(SharedThread)
 
 
-class Background(LoopThread):
+class Background(BorrowedLoop):
     """One client's use of the shared thread. That starts at its first use in each process, so this may be created
     before a fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
 

@@ -1,0 +1,125 @@
+"""A blocking call to shared state runs without a task, and otherwise behaves like one that has a task."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+import pytest
+
+from gossamer import Misuse, Node
+from mesh.transport.system_env import LoopThread
+
+LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
+WAIT_S = 30.0
+USER: ContextVar[str] = ContextVar("user")
+
+
+@dataclass
+class Note:
+    text: str
+
+
+@pytest.fixture
+def thread() -> Iterator[LoopThread]:
+    thread = LoopThread()
+    yield thread
+    if not thread.has_ended:
+        thread.close()
+
+
+def test_only_a_call_that_may_need_a_task_gets_one() -> None:
+    tasks = []
+
+    def notes() -> Iterator[tuple[str, Note]]:
+        tasks.append(asyncio.current_task())
+        yield "a", Note("tea")
+
+    with Node(**LOCAL) as node:
+        table = node.table("notes", Note)
+        table.update(notes())
+        assert tasks == [None]
+        assert table.run(lambda _: asyncio.current_task() is not None)
+
+
+def test_an_opener_that_a_subclass_makes_async_is_awaited() -> None:
+    class Own(Node):
+        async def text(self, key: str) -> str:
+            await asyncio.sleep(0)
+            return key
+
+    with Own(**LOCAL) as node:
+        assert node.text("title") == "title"
+
+
+def test_listeners_have_run_when_a_write_returns() -> None:
+    seen = []
+    with Node(**LOCAL) as node:
+        node.space().on_change(seen.append)
+        for count in range(1, 50):
+            node.counter("visits").increment()
+            assert len(seen) == count
+
+
+def test_a_call_has_a_copy_of_the_context_of_its_caller(thread: LoopThread) -> None:
+    token = USER.set("ada")
+    thread.run_plain(lambda: USER.set("bob"))
+    assert thread.run_plain(USER.get) == USER.get() == "ada"
+    USER.reset(token)
+
+
+def test_an_error_reaches_the_caller_and_the_loop_continues(thread: LoopThread) -> None:
+    with pytest.raises(ZeroDivisionError):
+        thread.run_plain(lambda: 1 / 0)
+    assert thread.run_plain(lambda: 1) == 1
+
+
+@pytest.mark.posix
+def test_an_interrupted_call_ends_before_the_next_one(thread: LoopThread) -> None:
+    was_interrupted = threading.Event()
+    order = []
+
+    def interrupt(*_: object) -> None:
+        if not was_interrupted.is_set():
+            was_interrupted.set()
+            raise KeyboardInterrupt
+
+    def slow() -> None:
+        while not was_interrupted.wait(0.01):  # a signal just before the caller's wait does not end that
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        order.append("slow")
+
+    previous = signal.signal(signal.SIGUSR1, interrupt)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            thread.run_plain(slow)
+        thread.run_plain(lambda: order.append("next"))
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert order == ["slow", "next"]
+
+
+def test_each_call_is_answered_or_refused_while_the_thread_closes(thread: LoopThread) -> None:
+    have_begun = threading.Barrier(4)
+    made = []
+
+    def call_until_refused() -> int:
+        have_begun.wait(WAIT_S)
+        answered = 0
+        while True:
+            try:
+                thread.run_plain(lambda: made.append(None))
+            except Misuse:
+                return answered
+            answered += 1
+
+    with ThreadPoolExecutor(3) as pool:
+        callers = [pool.submit(call_until_refused) for _ in range(3)]
+        have_begun.wait(WAIT_S)
+        thread.close()
+        assert sum(caller.result(WAIT_S) for caller in callers) == len(made)
