@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from functools import partial
+from importlib import import_module
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -22,7 +23,7 @@ from mesh.base.pinned_path import PinnedPath
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED
 from mesh.control.client import folder_locks
-from mesh.control.client.background import PerProcess, SharedThread
+from mesh.control.client.background import IMPORTING, PerProcess, SharedThread
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Memory
 from mesh.control.client.folder_connection import FolderConnection
@@ -195,6 +196,9 @@ class SharedFolder:
 
         async def start_node() -> bool:
             """On the host's thread, since importing a node would block the program's event loop."""
+            if SIMULATED.get() is None:
+                with IMPORTING:
+                    import_module("mesh.transport.network.listener")  # with aiohttp, which the start would import
             node = _new_node(self._path(), self._options)
             node.is_takeover = is_takeover
             node._blocking = Blocking(node, thread)  # for ``Node.running``
@@ -228,7 +232,8 @@ class SharedFolder:
 
 
 def _new_node(data: str | PathLike[str], options: Mapping[str, Any]) -> HostedNode:
-    from mesh.hosted_node import HostedNode
+    with IMPORTING:
+        from mesh.hosted_node import HostedNode
 
     return HostedNode(data=data, **options)
 

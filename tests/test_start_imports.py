@@ -109,3 +109,48 @@ def test_a_command_that_writes_through_a_node_imports_no_heavy_module(call: str,
     assert "mesh.client" in loaded
     assert not HEAVY_FOR_CLIENTS.intersection(loaded)
     assert ("aiohttp" in loaded) == ("address" in call)
+
+
+LATE_HOST = """
+import atexit, os, signal, sys, threading
+from dataclasses import dataclass
+from gossamer import Client
+
+@dataclass
+class Sale:
+    item: str
+
+def add(folder):
+    with Client(data=folder, node=True, mesh="late") as client:
+        print(len(client.table("sales", Sale).add(Sale("tea"))) > 0, flush=True)
+
+def fork_during_the_import():
+    is_importing = threading.Event()
+
+    class Finder:
+        def find_spec(self, name, path, target):
+            if name == "mesh.node":
+                is_importing.set()
+
+    sys.meta_path.insert(0, Finder())
+    threading.Thread(target=add, args=["parent"]).start()
+    is_importing.wait()
+    if os.fork() == 0:
+        signal.alarm(60)
+        add("child")
+        os._exit(0)
+    os.wait()
+
+{call}
+"""
+
+
+@pytest.mark.parametrize(
+    ("call", "writes"),
+    [('atexit.register(add, "data")', 1), pytest.param("fork_during_the_import()", 2, marks=pytest.mark.posix)],
+    ids=["at exit", "beside a fork"],
+)
+def test_a_client_can_import_its_node_late(call: str, writes: int, tmp_path: Path) -> None:
+    line = [sys.executable, "-c", LATE_HOST.format(call=call)]
+    printed = subprocess.run(line, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
+    assert printed.count("True") == writes

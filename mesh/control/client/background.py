@@ -13,6 +13,11 @@ from mesh.transport.system_env import BorrowedLoop, LoopThread
 
 T = TypeVar("T")
 
+# A takeover imports the node at a moment that the program cannot know. A process that is forked in the middle of an
+# import can never finish or repeat it, so forks wait for this lock.
+IMPORTING = threading.RLock()
+at_fork(IMPORTING.release, before=IMPORTING.acquire, in_parent=IMPORTING.release)
+
 
 class PerProcess(Generic[T]):
     """Has one result of ``create`` for each process: for this one, for each fork, and for each simulated one."""
