@@ -9,9 +9,14 @@ from typing import Any, Generic, TypeVar
 from mesh.base.simulated_process import SIMULATED
 from mesh.transport.runtime.process_forks import keep
 from mesh.transport.system import at_fork
-from mesh.transport.system_env import LoopThread
+from mesh.transport.system_env import BorrowedLoop, LoopThread
 
 T = TypeVar("T")
+
+# A takeover imports the node at a moment that the program cannot know. A process that is forked in the middle of an
+# import can never finish or repeat it, so forks wait for this lock.
+IMPORTING = threading.RLock()
+at_fork(IMPORTING.release, before=IMPORTING.acquire, in_parent=IMPORTING.release)
 
 
 class PerProcess(Generic[T]):
@@ -56,7 +61,7 @@ class SharedThread:
 _SHARED = PerProcess(SharedThread)
 
 
-class Background(LoopThread):
+class Background(BorrowedLoop):
     """One client's use of the shared thread. That starts at its first use in each process, so this may be created
     before a fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
 
