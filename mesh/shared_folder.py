@@ -38,6 +38,9 @@ from mesh.transport.system.program_end import is_exit_delayed
 if TYPE_CHECKING:
     from mesh.hosted_node import HostedNode
 
+# A client that lives this long imports the node, so that a takeover need not. A short command has ended by then.
+STANDBY_AFTER_S = 0.5
+
 
 class _Host:
     """The node that this process may run for one directory. Its coroutines run on the thread of ``_Hosts``."""
@@ -105,6 +108,12 @@ class _Hosts(SharedThread):
                 self._by_directory[directory] = _Host()
             return self._by_directory[directory]
 
+    def prepare_takeover(self) -> None:
+        with self.lock:
+            has_clients = any(host.clients for host in self._by_directory.values())
+        if has_clients:
+            _import_node()
+
     def end(self) -> None:
         """Stop the nodes. No connection takes a directory over from now on, but a later call opens a new one."""
         with self.lock:
@@ -160,6 +169,8 @@ class SharedFolder:
                 self._joined = hosts, host
                 host.clients += 1
             host.connections.add(connection)
+        if SIMULATED.get() is None:
+            hosts.get().call_later(STANDBY_AFTER_S, hosts.prepare_takeover)
         return connection
 
     async def leave(self) -> None:
@@ -197,8 +208,7 @@ class SharedFolder:
         async def start_node() -> bool:
             """On the host's thread, since importing a node would block the program's event loop."""
             if SIMULATED.get() is None:
-                with IMPORTING:
-                    import_module("mesh.transport.network.listener")  # with aiohttp, which the start would import
+                _import_node()
             node = _new_node(self._path(), self._options)
             node.is_takeover = is_takeover
             node._blocking = Blocking(node, thread)  # for ``Node.running``
@@ -229,6 +239,12 @@ class SharedFolder:
 
     def _key(self) -> str:
         return os.path.realpath(self._path())
+
+
+def _import_node() -> None:
+    with IMPORTING:
+        import_module("mesh.hosted_node")
+        import_module("mesh.transport.network.listener")  # with aiohttp, which the start would import
 
 
 def _new_node(data: str | PathLike[str], options: Mapping[str, Any]) -> HostedNode:

@@ -96,6 +96,7 @@ print(*sys.modules)
     [
         "blocking(Client(data=folder))",
         "asyncio.run(with_asyncio(Client(data=folder)))",
+        "from mesh import shared_folder\nshared_folder.STANDBY_AFTER_S = 1e6\n"  # however slow the machine is
         "blocking(Client(data=folder, node=True, secret=secret))",
         "blocking(Client(address, secret=secret))",
     ],
@@ -109,6 +110,22 @@ def test_a_command_that_writes_through_a_node_imports_no_heavy_module(call: str,
     assert "mesh.client" in loaded
     assert not HEAVY_FOR_CLIENTS.intersection(loaded)
     assert ("aiohttp" in loaded) == ("address" in call)
+
+
+STANDBY = """
+import sys, time
+from gossamer import Client
+
+with Client(data=sys.argv[1], node=True, secret=sys.argv[2]) as client:
+    client.members()
+    while "mesh.hosted_node" not in sys.modules:
+        time.sleep(0.01)
+"""
+
+
+def test_a_client_that_stays_imports_the_node_before_a_takeover(tmp_path: Path) -> None:
+    with Node(secret=SECRET, data=tmp_path, listen="127.0.0.1:0", discovery=False, extensions=[ControlSocket]):
+        subprocess.run([sys.executable, "-c", STANDBY, str(tmp_path), SECRET], check=True, timeout=120)
 
 
 LATE_HOST = """
