@@ -1,0 +1,82 @@
+"""The output that the commands of ``gossamer sim`` share: their files, and the conclusion of a search."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+
+import click
+
+from mesh.cli.output.printer import say
+from sim.base.plan import Plan
+from sim.base.trace import json_of
+from sim.outcome import Outcome
+from sim.scenario import Scenario
+from sim.tools.record import Recorder
+from sim.tools.report import data_of, page
+from sim.tools.silence import silent_hosts
+from sim.tools.summary import Summary
+
+INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
+TRY_STORM = "--storm for bugs that need several faults"
+TRY_SWEEP = "--sweep for bugs at one line"
+
+
+class Conclusion:
+    """What a swarm or a sweep prints at its end. The command may add to it before it calls ``finish``."""
+
+    def __init__(self, summary: Summary, took_s: float, stopped: bool) -> None:
+        self._has_failed = bool(summary.broken)
+        self._stopped = stopped
+        self.fields = summary.as_json(took_s, stopped)  # printed with --json
+        self.lines = summary.lines(took_s)  # printed without it
+        self.advice = ""  # follows the lines, on standard error
+
+    def write_report(self, file: Path, scenario: Scenario, plan: Plan, replay_command: str) -> None:
+        """Run the plan once more, since the runs of a search record too little for a report."""
+        with silent_hosts():
+            run_plan(scenario, plan, None, file, replay_command)
+        self.lines.append(f"report: {file}")
+        self.fields.update(replay=replay_command, report=str(file))
+
+    def finish(self, as_json: bool) -> None:
+        """Print the result. Exit with 1 if a run has failed, or else with 130 if the search was interrupted."""
+        if as_json:
+            say(json.dumps(self.fields))
+        else:
+            say("\n".join(self.lines))
+            if self.advice:
+                say(self.advice, err=True)
+        if self._has_failed:
+            raise SystemExit(1)
+        if self._stopped:
+            raise SystemExit(INTERRUPTED)
+
+
+def file_stem(scenario: Scenario, seed: int) -> str:
+    """Begins the names of a run's files. A storm must not replace those of the plain run with its seed."""
+    return f"{scenario.name}-{seed}-storm" if scenario._is_storm else f"{scenario.name}-{seed}"
+
+
+def run_plan(
+    scenario: Scenario, plan: Plan, trace: Path | None, report: Path | None, replay_command: str
+) -> tuple[Outcome, float]:
+    """Run once, and write the trace and the report if wanted. Return the outcome and the real seconds it took."""
+    recorder = None if report is None else Recorder()
+    began = time.perf_counter()
+    outcome = scenario.run(plan.seed, plan=plan, keep_trace=trace is not None, recorder=recorder)
+    took = time.perf_counter() - began
+    if trace is not None:
+        lines = map(json_of, outcome.lines) if trace.suffix == ".jsonl" else outcome.lines
+        write_file(trace, "\n".join(lines) + "\n")
+    if report is not None and recorder is not None:
+        write_file(report, page(data_of(scenario, outcome, recorder, replay_command)))
+    return outcome, took
+
+
+def write_file(file: Path, text: str) -> None:
+    try:
+        file.write_text(text, encoding="utf-8")
+    except OSError as error:
+        raise click.ClickException(f"{file} cannot be written: {error.strerror}") from error

@@ -1,0 +1,73 @@
+"""``gossamer sim swarm --sweep``: shows the progress of a sweep (``sweep.py``), and saves what it finds."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator
+from contextlib import closing
+from pathlib import Path
+from shlex import quote
+
+from sim.base.plan import Plan
+from sim.scenario import Scenario
+from sim.tools.output import TRY_STORM, Conclusion, file_stem, write_file
+from sim.tools.progress import Bar
+from sim.tools.summary import Summary
+from sim.tools.swarm import PROCESS_ENDED, changed
+from sim.tools.sweep import NO_PLACES, Sweep, Trial
+
+
+def run_sweep(
+    scenario: Scenario, seeds: range, jobs: int, keep_going: bool, report: Path | None, as_json: bool
+) -> None:
+    """Sweep these seeds, save a replay file for each different failure, and print the result."""
+    began = time.perf_counter()
+    sweep = Sweep(scenario, seeds, jobs)
+    summary = Summary(scenario.spelled, is_sweep=True)
+    saved: dict[str, tuple[Plan, str]] = {}  # the first run of each kind of failure, and the command that replays it
+
+    def follow(trials: Generator[Trial, None, None], total: int, what: str) -> None:
+        with closing(trials), Bar(total, what, quiet=as_json) as bar:
+            for trial in trials:
+                result = trial.result
+                if result.broke:
+                    if result.where not in saved:
+                        saved[result.where] = _save_trial(scenario, trial, number=len(saved) + 1)
+                    result = changed(result, replay=saved[result.where][1])
+                new_failure = summary.add(result)
+                if new_failure and not as_json:
+                    bar.say(new_failure)
+                bar.advance(f"{len(summary.broken)} broke" if saved else "")
+                if saved and not keep_going:
+                    return
+
+    stopped = False
+    try:
+        follow(sweep.list_places(), len(seeds), "listing places")
+        if sweep.planned and (keep_going or not saved):
+            follow(sweep.try_places(), len(sweep.planned), "sweeping")
+    except KeyboardInterrupt:
+        stopped = True
+    conclusion = Conclusion(summary, time.perf_counter() - began, stopped)
+    conclusion.fields.update(runs=summary.runs, places=sweep.coverage())
+    conclusion.lines += sweep.describe_coverage() if sweep.planned or saved or stopped else [NO_PLACES]
+    if stopped:
+        runs_left = len(seeds) + len(sweep.planned) - summary.runs
+        conclusion.lines.append(f"interrupted, with {runs_left} or more runs left")
+    elif report is not None and next(iter(saved), "") == PROCESS_ENDED:
+        conclusion.lines.append("no report was written, because that run ends its process")
+    elif report is not None:
+        # If all have passed, a run without faults replaces the report of an earlier failure.
+        passed = Plan(seed=seeds[0], faults=()), f"gossamer sim swarm {scenario.spelled} --sweep"
+        plan, replay_command = next(iter(saved.values()), passed)
+        conclusion.write_report(report, scenario, plan, replay_command)
+    if sweep.planned and not saved and not stopped:
+        conclusion.advice = f"to search further, try more --seeds, or {TRY_STORM}"
+    conclusion.finish(as_json)
+
+
+def _save_trial(scenario: Scenario, trial: Trial, number: int) -> tuple[Plan, str]:
+    """Write the replay file of a sweep's ``number``-th failure. Return its plan and the command that replays it."""
+    file = Path(f"{file_stem(scenario, trial.result.seed)}-sweep-{number}.replay.json")
+    write_file(file, trial.replay)
+    return Plan.decode(trial.replay), f"gossamer sim replay {quote(str(file))}"
