@@ -16,6 +16,7 @@ import pytest
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import until
 from tests.services import HOST, free_port
+from tests.sim.test_storms import RESTARTS
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
@@ -128,3 +129,19 @@ def test_the_first_failure_ends_the_swarm_quietly(cluster: Cluster, tmp_path: Pa
     printed, errors = swarm.communicate()
     assert [result["seed"] for result in json.loads(printed)["broken"]] == [0]
     assert "Traceback" not in errors, errors
+
+
+def test_the_workers_run_storms(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.add_workers(1)
+    (tmp_path / "restarts.py").write_text(RESTARTS)
+
+    def failures(*options: str) -> list[dict[str, Any]]:
+        command = f"gossamer sim swarm restarts.py --storm --seeds {SEEDS} --jobs 1 --keep-going --json"
+        swarm = cluster.start(*command.split(), *options, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        printed, errors = swarm.communicate()
+        assert swarm.returncode == 1, errors
+        return list(json.loads(printed)["broken"])
+
+    on_dask = failures("--dask", cluster.address)
+    assert on_dask == failures()
+    assert all("restarts.py::restarts+storm" in failure["replay"] for failure in on_dask)
