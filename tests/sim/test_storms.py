@@ -5,6 +5,7 @@ import hashlib
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner
@@ -83,7 +84,40 @@ def test_storms_are_denser_and_have_fewer_kinds():
     storms = [drawn(seed, 3, aimed=False, plan=Plan(is_storm=True)) for seed in range(30)]
     plains = [drawn(seed, 3, aimed=False) for seed in range(30)]
     assert sum(map(len, storms)) > 3 * sum(map(len, plains))
-    assert {len({fault.kind for fault in storm}) for storm in storms} <= {1, 2, 3, 4}
+    assert {len({fault.kind for fault in storm}) for storm in storms} <= {*range(1, 8)}
+
+
+def test_a_storm_makes_some_packets_late_throughout_its_period():
+    with World(0, plan=Plan(is_storm=True)) as world:
+        world.host("a", ticks)
+        (latency,) = plan = draw_plan(world, 10, ["latency"])
+        with mock.patch.object(world, "latency", wraps=world.latency) as inject:
+            Nemesis(world, plan).run(10)
+    assert (latency.begin, latency.length) == (0, 10e9)
+    assert inject.call_args.kwargs["tail_chance"] >= 0.1
+
+
+def test_targeted_kills_of_a_storm_meet_and_restart_quickly_also_if_a_test_copies_them():
+    def run(seed, faults=None):
+        starts = []
+
+        async def program():
+            starts.append(world.now)
+            await ticks()
+
+        with World(seed, plan=Plan(is_storm=faults is None)) as world:
+            world.host("a", program)
+            world.host("b", program)
+            Nemesis(world, faults or draw_plan(world, 5, ["kill"])).run(5)
+        return [fault for fault in world.planned if fault.is_aimed and fault.length], starts
+
+    def meet(kills):
+        return any(a.parameters[0] != b.parameters[0] and abs(a.begin - b.begin) < 1e9 for a in kills for b in kills)
+
+    seed = next(seed for seed in range(40) if meet(run(seed)[0]))
+    kills, starts = run(seed)
+    assert starts[2] == pytest.approx(min(kill.begin for kill in kills) / 1e9 + 0.05, abs=0.01)
+    assert run(seed, kills)[1] == starts
 
 
 def test_a_storm_strikes_later_passes_of_a_loop_and_a_test_can_copy_such_a_fault():
