@@ -22,7 +22,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import accumulate, chain, compress, islice, pairwise, repeat
+from itertools import accumulate, chain, compress, islice, pairwise
 from operator import attrgetter, itemgetter, lt
 from sys import getsizeof
 from typing import Annotated, Literal, NamedTuple, TypeAlias
@@ -121,7 +121,7 @@ def flags_of_values(bodies: Sequence[bytes]) -> list[int]:
     """Like ``flag_of_value`` for each, but quicker if all are rows, or all are registers."""
     if are_rows(bodies):
         return [0] * len(bodies)
-    return [*map(_FLAGS_BY_VALUE.get, single_values(bodies), repeat(0))]  # type: ignore[arg-type]
+    return [_FLAGS_BY_VALUE.get(value or b"", 0) for value in single_values(bodies)]
 
 
 def _bodies_in(compressed: bytes) -> list[bytes]:

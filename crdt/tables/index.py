@@ -563,7 +563,7 @@ class Index:
 
     def _other_versions(self, doc: DocumentWriter) -> Iterator[str]:
         """Yield the names of the stored rows that other versions of the model have made, with current notes."""
-        if self._signature is None or not self._fills_in_place or doc.is_in_transaction:
+        if self._signature is None or not self._fills_in_place or doc._transaction is not None:
             return
         names = self.mirror.database.names(_prefix(self.key))
         for name in sorted(names, key=lambda name: name != self._name):  # its own need no copy
