@@ -229,7 +229,8 @@ class Spaces:
             for log in replica.logs.values():
                 if log.head.seq:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
-                    replica.perform(forks.on_grown(replica.state, log))
+                    if log.fork:
+                        replica.perform(forks.on_grown(replica.state, log))
             if replica.state.compaction.checkpoint is not None or replica.may_migrate():
                 self._upkeep.maybe_compact(replica)
 

@@ -367,8 +367,10 @@ class Quorum:
 
     def stopped_disks(self) -> list[NodeId]:
         """Return the members with a disk that have left, and are not retired."""
-        left = (member.node for member in self._members.values() if member.durable and member.state == "left")
-        return [node for node in left if not self._is_retired(node)]
+        return [member.node for member in self._members.values() if self._is_stopped_disk(member)]
+
+    def _is_stopped_disk(self, member: MemberStatus) -> bool:
+        return member.durable and member.state == "left" and not self._is_retired(member.node)
 
     def knows_other_disk(self) -> bool:
         """Whether any present or former member has a disk, and is not retired."""
@@ -381,9 +383,9 @@ class Quorum:
 
     def may_return(self, node: NodeId) -> bool:
         """Whether ``node`` counts, or is one of the ``stopped_disks`` and has left less than a lease ago."""
-        if node not in self.stopped_disks():
+        member = self._members.get(node)
+        if member is None or not self._is_stopped_disk(member):
             return self.counts(node)
-        member = self._members[node]
         return self._away_ns(member) <= self._lease_ns(member)
 
     def may_deliver(self, node: NodeId) -> bool:

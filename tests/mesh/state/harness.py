@@ -131,6 +131,7 @@ class Peer:
                 emit=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
             )
         )  # fmt: skip
+        self.services = services
         self.network = services.network = SimpleNamespace(  # type: ignore[assignment]
             table=Members(table),
             post=self._reach,

@@ -48,13 +48,15 @@ class Replay:
         """Like ``run``, but apply nothing beyond ``ends``, if they are given. Returns the rest of each log."""
         rests = {origin: iter(frames) for origin, frames in logs.items()}  # read as they are needed
         fronts = {origin: next(rest, None) for origin, rest in rests.items()}
+        # What each blocked front waits for. Many logs take many rounds, which must not all decode it again.
+        awaited: dict[Origin, tuple[str, int]] = {}
         has_progressed = True
         while has_progressed:
             has_progressed = False
             for origin, frame in fronts.items():
                 while frame is not None and (ends is None or frame.last <= ends.get(origin, 0)):
                     if frame.last > self.seqs.get(str(origin), 0):  # else it is in the document already
-                        if not self._apply(frame):
+                        if not self._apply(frame, awaited):
                             break
                         self.tips[origin] = frame
                         has_progressed = True
@@ -64,7 +66,12 @@ class Replay:
                 fronts[origin] = frame
         return {origin: chain([frame], rests[origin]) for origin, frame in fronts.items() if frame is not None}
 
-    def _apply(self, frame: SignedFrame) -> bool:
+    def _apply(self, frame: SignedFrame, awaited: dict[Origin, tuple[str, int]]) -> bool:
+        """Apply ``frame`` if that is possible now. If it lacks a dependency, record that in ``awaited``."""
+        if frame.origin in awaited:
+            other, seq = awaited[frame.origin]
+            if self.seqs.get(other, 0) < seq:
+                return False
         actor = str(frame.origin)
         if frame.first != self.seqs.get(actor, 0) + 1:
             return False
@@ -72,7 +79,9 @@ class Replay:
             changes = changes_of(frame, actor, self.forks)
         except CrdtError:
             return False  # a newer version or a bug wrote it, which must not keep the node from starting
-        if missing_cause(changes, self.seqs) is not None:
+        cause = missing_cause(changes, self.seqs)
+        if cause is not None:
+            awaited[frame.origin] = cause
             return False
         self.document.apply(changes, events=False, admitted=True)
         self.seqs[actor] = frame.last
@@ -103,7 +112,12 @@ def _changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> lis
 
 
 def missing_cause(changes: Iterable[Change], seqs: Mapping[str, int]) -> tuple[str, int] | None:
-    """Return the actor and sequence number of the first dependency of ``changes`` that ``seqs`` lacks."""
+    """Return the actor and sequence number of a dependency of ``changes`` that ``seqs`` lacks.
+
+    It is the last such dependency of the first change that has any. A change lists them roughly in the order in which
+    its writer has applied them, so the others are usually met once that one is. A frame that waited for each in turn
+    would be decoded as often as it has dependencies, and the first frame of a log depends on all open logs.
+    """
     for change in changes:
         needs = change.needs
         try:
@@ -111,7 +125,7 @@ def missing_cause(changes: Iterable[Change], seqs: Mapping[str, int]) -> tuple[s
                 continue  # the usual case; checked in C, since a change may depend on every member of a large mesh
         except KeyError:
             pass  # an unknown actor, which the loop below handles
-        for actor, seq in needs.items():
+        for actor, seq in reversed(needs.items()):
             if seqs.get(actor, 0) < seq and actor != change.actor:
                 return actor, seq
     return None
