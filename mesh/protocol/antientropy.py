@@ -240,6 +240,8 @@ class AntiEntropy:
         """Request the queued logs, each from the neighbour that holds it and has the fewest open requests."""
         out: list[Effect] = []
         for slot in list(islice(self.queue, SCAN_MAX)):
+            if self._are_all_busy():
+                break  # each log that arrives calls this again, and must not examine all that still wait
             tries = self.queue.pop(slot)
             if slot in self._logs.asked:
                 continue
@@ -257,6 +259,11 @@ class AntiEntropy:
             self._logs.ask(peer, slot, holders[peer], now, tries)
             out.append(Send(peer, Want(slot.stream, slot.origin, self._logs.head(slot).seq)))
         return out + self.schedule_sweep()
+
+    def _are_all_busy(self) -> bool:
+        """Whether there are neighbours, and none of them can be sent another request."""
+        loads = [self._logs.loads.get(peer, 0) for peer in self._sent_version]
+        return min(loads, default=0) >= self._config.asks_max
 
     def schedule_sweep(self) -> list[Effect]:
         """Set the timer that checks for timeouts, if any log is missing or requested."""
