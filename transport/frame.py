@@ -205,6 +205,16 @@ def parse(raw: bytes) -> SignedFrame:
 
 
 def _read(raw: bytes) -> SignedFrame:
+    frame = _read_header(raw)
+    at = PREFIX_BYTES if frame.former else 0
+    body_at = frame._body_at
+    frame._signed = raw[at:body_at] + hashlib.sha256(raw[body_at:-SIGNATURE_BYTES]).digest()
+    _set_stub(frame, raw[:at], frame._signed + raw[-SIGNATURE_BYTES:])
+    return frame
+
+
+def _read_header(raw: bytes) -> SignedFrame:
+    """Check and read all but what depends on the hash of the body. The caller sets ``_signed`` and the stub."""
     at = PREFIX_BYTES if raw.startswith(PREFIX_START) else 0
     if not _HEADER.size + 1 + SIGNATURE_BYTES < len(raw) - at <= FRAME_BYTES_MAX:
         raise FrameInvalid(None, f"invalid frame size: {len(raw)} bytes")
@@ -234,8 +244,6 @@ def _read(raw: bytes) -> SignedFrame:
     frame.place = None
     frame.is_shared = False
     frame._body_at = body_at
-    frame._signed = raw[at:body_at] + hashlib.sha256(raw[body_at:-SIGNATURE_BYTES]).digest()
-    _set_stub(frame, raw[:at], frame._signed + raw[-SIGNATURE_BYTES:])
     return frame
 
 
@@ -265,8 +273,7 @@ def parse_stub(raw: bytes) -> SignedFrame:
     split = len(raw) - SIGNATURE_BYTES - BODY_HASH_BYTES
     if at + _HEADER.size + raw[at + _HEADER.size - 1] != split:
         raise FrameInvalid(None, "malformed frame stub")
-    # Check the header by reading it with a dummy body. Bypass the cache of ``_parse``, since the result is modified.
-    frame = _read(raw[:split] + b"\xc0" + raw[-SIGNATURE_BYTES:])
+    frame = _read_header(raw[:split] + b"\xc0" + raw[-SIGNATURE_BYTES:])  # with a dummy body
     frame._signed = raw[at:-SIGNATURE_BYTES]
     _set_stub(frame, raw[:at], raw[at:])
     return frame

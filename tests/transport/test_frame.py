@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
+from unittest.mock import patch
+
 import msgpack
 import pytest
 from hypothesis import given, settings
@@ -9,7 +12,7 @@ from hypothesis import strategies as st
 
 from mesh.transport.base import FRAME_BYTES_MAX
 from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, ITEMS_MAX, PURPOSE, SignedFrame, is_signed_frame, parse, seal
+from mesh.transport.frame import GENESIS, ITEMS_MAX, PURPOSE, SignedFrame, is_signed_frame, parse, parse_stub, seal
 from mesh.transport.identity import ED25519, Identity, verify
 from mesh.transport.mesh_keys import admission
 
@@ -37,6 +40,15 @@ def test_what_is_sealed_is_read() -> None:
     assert msgpack.unpackb(again.body) == [1, "x"]
     assert again.is_authentic(MESH, ED25519) and frame.is_authentic(MESH, ED25519) and is_signed_frame(again.raw)
     assert all(getattr(again, field) == getattr(frame, field) for field in SignedFrame.__slots__)
+
+
+def test_reading_a_stub_computes_one_hash() -> None:
+    """A start reads a stub for each node that has ever written."""
+    frame = sealed()
+    with patch.object(hashlib, "sha256", wraps=hashlib.sha256) as sha256:
+        stub = parse_stub(frame.stub())
+    assert sha256.call_count == 1
+    assert stub.digest == frame.digest and stub.is_authentic(MESH, ED25519)
 
 
 def test_every_flipped_bit_is_rejected() -> None:
