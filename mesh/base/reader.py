@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import weakref
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator
-from operator import call
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from itertools import count
+from operator import attrgetter, call
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
@@ -27,6 +28,8 @@ class Reader(AsyncIterator[T]):
         self._filled = asyncio.Event()
         self._is_ended = False
         self._error: Exception | None = None  # raised at the end, in place of ``StopAsyncIteration``
+        self._rank = next(readers.ranks)  # its position in the order of creation
+        self._subscribed: set[str | None] = set()  # the keys by which ``readers`` finds it
         readers.add(self)
 
     @abstractmethod
@@ -39,11 +42,12 @@ class Reader(AsyncIterator[T]):
                 raise self._error or StopAsyncIteration
             self._readers.check()
             self._filled.clear()
-            self._readers.awaited.append(self)
+            wait = object()  # several tasks may wait for one reader
+            self._readers.awaited[wait] = self
             try:
                 await self._filled.wait()
             finally:
-                self._readers.awaited.remove(self)
+                del self._readers.awaited[wait]
         return found
 
     def end(self) -> None:
@@ -71,7 +75,11 @@ class Readers(Generic[R]):
     def __init__(self, check: Callable[[], object]) -> None:
         self.check = check  # raises if the caller could never be woken, as on another event loop
         self._readers: list[weakref.ref[R]] = []
-        self.awaited: list[R] = []  # strong references to the readers for which a task waits
+        self.awaited: dict[object, R] = {}  # strong references to the readers for which a task waits
+        self.ranks = count()  # numbers the readers
+        self.subscribers: dict[str | None, list[weakref.ref[R]]] = {}  # by key
+        # The keys of subscribers that were freed. That can happen at any moment and on any thread, so it is only noted.
+        self._abandoned: set[str | None] = set()
 
     def __bool__(self) -> bool:
         return bool(self._readers)
@@ -84,6 +92,40 @@ class Readers(Generic[R]):
 
     def remove(self, reader: R) -> None:
         self._readers[:] = [reference for reference in self._readers if reference() is not reader]
+        while reader._subscribed:
+            self._drop_stale_subscribers(reader._subscribed.pop())
+
+    def subscribe(self, reader: R, key: str | None) -> None:
+        """Let ``subscribed_to`` find ``reader`` by ``key``, until it is removed."""
+        self._drop_abandoned()
+        if key not in reader._subscribed:
+            reader._subscribed.add(key)
+            abandoned = self._abandoned  # the callback must not keep this object alive
+            reference = weakref.ref(reader, lambda _: abandoned.add(key))
+            self.subscribers.setdefault(key, []).append(reference)
+
+    def subscribed_to(self, keys: Iterable[str | None]) -> list[R]:
+        """Return the subscribers of ``keys`` in the order of their creation. One with two of them appears twice."""
+        self._drop_abandoned()
+        found = []
+        for key in keys:
+            for reference in self.subscribers.get(key, ()):
+                reader = reference()
+                if reader is not None:
+                    found.append(reader)
+        if len(found) > 1:
+            found.sort(key=attrgetter("_rank"))
+        return found
+
+    def _drop_abandoned(self) -> None:
+        while self._abandoned:
+            self._drop_stale_subscribers(self._abandoned.pop())
+
+    def _drop_stale_subscribers(self, key: str | None) -> None:
+        for reference in self.subscribers.pop(key, ()):
+            reader = reference()
+            if reader is not None and key in reader._subscribed:
+                self.subscribers.setdefault(key, []).append(reference)
 
     def end(self) -> None:
         for reader in self:

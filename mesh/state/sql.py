@@ -67,6 +67,8 @@ class LiveQuery(Reader[T], Generic[T]):
 
     def _on_snapshot(self, tables: Sequence[str]) -> None:
         self._tables = tables
+        for key in tables:
+            self._readers.subscribe(self, key)
         self._is_due = False
 
     def _next(self) -> Any:

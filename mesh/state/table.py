@@ -118,15 +118,19 @@ class _TableView(Reader[None]):
         self._replica = replica
         self._reported: dict[str, bytes | None] = {}  # the last version that the watches got, where that may differ
         self._formers: list[crdt.Document] = []  # replaced documents that are still being compared, oldest first
+        self._readers.subscribe(self, key)
+        replica.table_views[key] = self
         replica.doc.before_write = partial(_before_write, replica)
 
     @classmethod
     def of(cls, replica: Replica, key: str) -> _TableView:
         """Return the view that the table's watches keep alive, or a new one."""
-        for reader in replica.watches:
-            if isinstance(reader, cls) and reader.key == key and not reader._is_ended:
-                return reader
-        return cls(replica, key)
+        return replica.table_views.get(key) or cls(replica, key)
+
+    def end(self) -> None:
+        if not self._is_ended:  # else a new view may have taken its place
+            del self._replica.table_views[self.key]
+        super().end()
 
     def remember(self, id: object) -> None:
         """Save the record ``id`` before it changes. Anything but a string stands for all records."""
@@ -186,19 +190,17 @@ class _TableView(Reader[None]):
 
 
 def _before_write(replica: Replica, subject: tuple[object, ...]) -> None:
-    readers: Iterable[object] = replica.watches
-    views = [reader for reader in readers if isinstance(reader, _TableView) and not reader._is_ended]
-    if not views:
+    view = replica.table_views.get(subject[0]) if subject else None
+    if view is not None:
+        view.remember(subject[1] if len(subject) > 1 else None)
+    elif not replica.table_views:
         replica.doc.before_write = None
-    for view in views:
-        if subject and subject[0] == view.key:
-            view.remember(subject[1] if len(subject) > 1 else None)
 
 
 class PlainWatch(Reader[T]):
     """The unread changes of a table. ``convert`` makes an item of each, or None of one that is to be skipped.
 
-    Internal: ``feed``, ``queued``, ``key``.
+    Internal: ``queued``, ``key``.
     """
 
     def __init__(self, replica: Replica, key: str, convert: Callable[[PlainChange], T | None]) -> None:
@@ -218,9 +220,6 @@ class PlainWatch(Reader[T]):
     def queued(self) -> int:
         """The number of unread changes."""
         return len(self._unread)
-
-    def feed(self, events: list[Event]) -> None:
-        """The view reads the events, once for all watches."""
 
     def _follow(self, former: crdt.Document) -> Iterator[None]:
         """The view compares the documents, once for all watches."""

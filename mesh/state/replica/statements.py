@@ -133,7 +133,7 @@ class Statements:
     def _on_change(self, key: str) -> None:
         if not self._env.elsewhere():
             self._live_runs.on_change(key)
-            for query in self.live:
+            for query in self.live.subscribed_to([key]):
                 query._on_change(key)
 
     def end_live(self, error: Exception | None) -> None:

@@ -27,6 +27,7 @@ class Watch(Reader[Event]):
     def __init__(self, readers: Readers[Watch], key: str | None, events_max: int) -> None:
         super().__init__(readers)
         self.key = key
+        readers.subscribe(self, key)
         self._events_max = events_max
         self._events: OrderedDict[int, Event] = OrderedDict()
         self._latest: dict[Place, int] = {}  # the number of the latest waiting event of each place
