@@ -12,20 +12,16 @@ import os
 import secrets
 import subprocess
 import sys
-import tarfile
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from io import BytesIO
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
+from bench.release_tree import RELEASE, ROOT, source_of
 from gossamer.bench.table import Line, show
 
-ROOT = Path(__file__).parents[1]
-RELEASE = "d4a985d"  # the commit of 0.7
 TURNS = 5
 REST_S = 1.0  # by then discovery has loaded what it needs
 FIGURES = (  # with the unit, and how many times as good as the release each should be
@@ -90,13 +86,11 @@ def turn(tree: Path) -> list[float]:
 
 
 def main(release: str = RELEASE) -> None:
-    archive = subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode or sys.platform != "linux":
-        show("start_release", [], [f"not run: it needs Linux, and a checkout that has the commit {release}"])
+    if sys.platform != "linux":
+        show("start_release", [], ["not run: it needs Linux"])
         return
-    with tempfile.TemporaryDirectory() as tree, tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        files.extractall(tree, filter="data")
-        _compiles_bytecode, *turns = [(turn(ROOT), turn(Path(tree))) for _ in range(1 + TURNS)]
+    with source_of(release, "start_release") as tree:
+        _compiles_bytecode, *turns = [(turn(ROOT), turn(tree)) for _ in range(1 + TURNS)]
     lines = []
     for index, (what, unit, target) in enumerate(FIGURES):
         rounds = [ours[index] for ours, _ in turns]
