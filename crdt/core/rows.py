@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, repeat, starmap
 from operator import attrgetter, itemgetter
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
 
@@ -33,6 +33,7 @@ from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_every_packe
 ROW = 0x96  # the first byte of a row, which is an array of six
 FIELDS_MAX = 256  # so that an index or a distance fits a byte
 LAYOUTS_CACHED = 256
+STRUCTS_MIN = 64  # records for which making a class pays
 PACKED_NONE = pack(None)
 
 Names: TypeAlias = tuple[str, ...]  # field names
@@ -126,18 +127,30 @@ def row_of(actors: Sequence[str], fields: list[RowField]) -> bytes | None:
 
 
 def created_rows(
-    actor: str, stamp: int, names: Names, lists: Names, created: Iterable[tuple[int, Sequence[Value]]]
+    actor: str, stamp: int, names: Names, lists: Names, seqs: Iterable[int], records: Sequence[Sequence[Value]]
 ) -> list[bytes]:
-    """Like ``row_of``, for records whose fields were written in the order of ``names``.
+    """Like ``row_of``, for ``records`` whose fields were written in the order of ``names``.
 
-    ``created`` has the first sequence number and the values of each record.
+    ``seqs`` has the first sequence number of each.
     """
     distances, list_indices = _layout(names, lists)
-    actors = (actor,)
-    return [
-        pack_unchecked((actors, dict(zip(names, values)), seq, stamp, distances, list_indices))  # noqa: B905
-        for seq, values in created
-    ]
+    struct = _struct_with(names) if len(records) >= STRUCTS_MIN else None
+    if struct is None:
+        values: Iterable[Any] = [dict(zip(names, record)) for record in records]  # noqa: B905
+    else:
+        values = starmap(struct, map(itemgetter(*distances), records))
+    rows = zip(repeat((actor,)), values, seqs, repeat(stamp), repeat(distances), repeat(list_indices))
+    return [*map(pack_unchecked, rows)]
+
+
+@lru_cache(LAYOUTS_CACHED)
+def _struct_with(names: Names) -> Callable[..., Any] | None:
+    """Return a class that takes these fields in sorted order. It packs as a dict does, in less than half the time."""
+    keys = {f"field_{at}": name for at, name in enumerate(sorted(names))}
+    try:
+        return msgspec.defstruct("Fields", [*keys], rename=keys, gc=False) if len(names) > 1 else None
+    except ValueError:  # msgspec refuses names that JSON would escape
+        return None
 
 
 @lru_cache(LAYOUTS_CACHED)

@@ -136,7 +136,7 @@ class Creations(Sequence[Op]):
         _, fields, lists, ids, rows = msgspec.structs.astuple(self.packed)
         seqs = [first + start for start in self._starts]
         if not lists:
-            table.add_encoded(ids, created_rows(actor, stamp, fields, (), zip(seqs, rows, strict=False)))
+            table.add_encoded(ids, created_rows(actor, stamp, fields, (), seqs, rows))
             marks.add_encoded(ids, register_bodies(actor, [seq - 1 for seq in seqs[1:]], stamp, NO_PARTS))
             return
         # The records are grouped by their lists, and by those of them that are empty and so have no operation.
@@ -146,10 +146,10 @@ class Creations(Sequence[Op]):
         for (listed, empty), numbers in groups.items():
             kept = [at for at in range(len(fields)) if at not in empty]
             names = tuple([fields[at] for at in kept])
-            created = [(seqs[number], [rows[number][at] for at in kept]) for number in numbers]
+            records = [[rows[number][at] for at in kept] for number in numbers]
             group = [ids[number] for number in numbers]
             mark = _mark_of(listed)
-            table.add_encoded(group, created_rows(actor, stamp, names, listed, created))
+            table.add_encoded(group, created_rows(actor, stamp, names, listed, map(seqs.__getitem__, numbers), records))
             marks.add_encoded(group, register_bodies(actor, [seqs[it + 1] - 1 for it in numbers], stamp, mark))
 
 

@@ -9,7 +9,12 @@ from uuid import UUID
 
 import msgspec
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
+from crdt.core import rows
+from crdt.core.blocks import flag_of_value, flags_of_values
+from crdt.core.value import pack
 from gossamer import InvalidValue
 from gossamer.crdt import Document
 from tests.crdt.models import LIBRARIES, Colour, Item
@@ -124,3 +129,19 @@ def test_a_record_shares_no_list_with_the_version_that_an_edit_has_read(library,
     with table.edit("a") as record:
         record.value.append(2)
     assert table["a"].value == [1, 2]
+
+
+@given(
+    st.lists(st.text(max_size=3), min_size=1, max_size=5, unique=True).map(tuple),
+    st.sampled_from([None, -1, 2.5, "ä", b"", [1], {"b": 1, "a": {"d": 1, "c": 2}}]),
+    st.integers(1, 1 << 40),
+)
+def test_a_large_batch_of_rows_has_the_bytes_of_single_ones(names, value, first):
+    records = [[value, *range(number, number + len(names) - 1)] for number in range(rows.STRUCTS_MIN)]
+    seqs = range(first, first + len(records))
+    single = [rows.created_rows("a", first, names, (), [seq], [it])[0] for seq, it in zip(seqs, records, strict=True)]
+    assert rows.created_rows("a", first, names, (), seqs, records) == single
+    marks = [rows.register_body("a", seq, first, pack(value)) for seq in seqs]
+    assert rows.register_bodies("a", seqs, first, pack(value)) == marks
+    for bodies in (single, marks, single + marks):
+        assert flags_of_values(bodies) == [*map(flag_of_value, bodies)]
