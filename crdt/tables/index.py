@@ -57,10 +57,10 @@ T = TypeVar("T")
 # least recently used index is dropped.
 MODELS_MAX = 4
 STEP_RECORDS = 128  # records that one step reads. That takes 2 ms, or 40 ms if each is in another block
-FILLED_RECORDS = 256  # records whose rows get their new cells in one step, which takes about as long
+FILLED_RECORDS = 512  # records whose rows get their new cells in one step, which takes about twice as long
 SEARCHED_BLOCKS = 32  # blocks that one step searches for new fields, in about the same time
 # The sizes of a table that keeps its rows for a further index, or copies those of another model. A smaller one is built
-# again in milliseconds. For a larger one, SQLite's single statement would hold the loop for over a fifth of a second.
+# again in milliseconds. For a larger one, SQLite's single statement would hold the loop for over 0.3 s.
 REUSED_ROWS = range(1000, 250_000)
 SAMPLES = 16  # ``spot_check`` checks about this many rows across the ids
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
