@@ -168,6 +168,7 @@ nav:
       - Typed values: reference/typed-values.md
       - Task states and limits: reference/task-limits.md
       - Message limits: reference/message-limits.md
+      - Table, query and file limits: reference/data-limits.md
       - Guarantees: reference/guarantees.md
       - Performance: reference/performance.md
       - Dependencies: reference/dependencies.md
