@@ -317,13 +317,20 @@ def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
 @pytest.mark.posix
 def test_the_table_of_the_readme_prints_its_rows_and_no_warning(tmp_path: Path) -> None:
     program, (_, console) = (block for block in blocks("README.md") if "sales.py" in block[1])
-    command, shown = console.removeprefix("$ ").split("\n", 1)
-    (tmp_path / "mesh.secret").touch(mode=0o600)
-    (tmp_path / "mesh.secret").write_text(uuid.uuid4().hex)
+    create_secret, command, shown = console.replace("$ ", "").split("\n", 2)
     with contextlib.ExitStack() as cleanup:
         reader = Reader(tmp_path, cleanup)
         reader.follow([program])
+        reader.type(create_secret)
         assert reader.type(command) == shown
+
+
+def test_the_readme_begins_with_its_commands_and_a_short_program() -> None:
+    beginning = (ROOT / "README.md").read_text(encoding="utf-8").partition("\n## ")[0]
+    (_, commands), (kind, program), *_ = BLOCK.findall(beginning)
+    assert "$ make demo" in commands and "$ make test" in commands
+    assert kind == "python"
+    assert len([line for line in program.splitlines() if line and not line.startswith("#")]) <= 12
 
 
 @pytest.mark.slow
