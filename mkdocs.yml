@@ -24,7 +24,7 @@ extra_css: [theme/extra.css]
 hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/commands.py, docs/hooks/search.py]
 exclude_docs: /hooks/
 not_in_nav: /examples/
-watch: [README.md, CONTRIBUTING.md, examples]
+watch: [README.md, CHANGELOG.md, CONTRIBUTING.md, examples]
 validation:
   omitted_files: warn
   absolute_links: warn
@@ -71,6 +71,7 @@ nav:
       - Installation: installation.md
       - Examples: examples/README.md
       - Troubleshooting: troubleshooting.md
+      - Changelog: changelog.md
   - Tutorials:
       - Quick start: tutorials/quick-start.md
       - A cluster on a LAN: tutorials/lan-cluster.md

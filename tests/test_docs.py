@@ -124,6 +124,14 @@ def test_all_pages_are_in_the_navigation_once() -> None:
     assert sorted(ROOT / "docs" / each for each in site) == sorted((ROOT / "docs").rglob("*.md"))
 
 
+def test_each_release_in_the_changelog_has_the_same_three_parts() -> None:
+    """Except for the first release, which had nothing to change or fix."""
+    _, *releases, _ = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")
+    assert releases
+    for release in releases:
+        assert re.findall(r"^\*\*(.*)\*\*$", release, re.M) == ["Action needed", "New", "Fixed"], release
+
+
 def test_all_examples_are_in_their_index_once() -> None:
     folder = ROOT / "examples"
     indexed = re.findall(r"^\| \[.*?\]\((.*?)\)", (folder / "README.md").read_text(encoding="utf-8"), re.M)

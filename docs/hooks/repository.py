@@ -1,4 +1,4 @@
-"""A hook of MkDocs that adds what lies outside of ``docs/``: the README, the guide for contributors, and the examples.
+"""A hook of MkDocs that adds what lies outside of ``docs/``: the pages at the repository's top, and the examples.
 
 Links in the Markdown files are written for the repository. This hook points them at these pages.
 """
@@ -12,7 +12,7 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).resolve().parents[2]
-AT_THE_TOP = {"README.md": "README.md", "contributing.md": "CONTRIBUTING.md"}
+AT_THE_TOP = {"README.md": "README.md", "changelog.md": "CHANGELOG.md", "contributing.md": "CONTRIBUTING.md"}
 WITHOUT_SIDEBARS = "---\nhide: [navigation, toc]\n---"  # source files are wider than the code of a page
 LANGUAGES = {".html": "html", ".py": "python", ".service": "ini", ".toml": "toml", ".txt": "text"}
 
@@ -39,6 +39,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     if page.file.src_uri in AT_THE_TOP:
         markdown = (ROOT / AT_THE_TOP[page.file.src_uri]).read_text(encoding="utf-8").replace("](docs/", "](")
     markdown = markdown.replace("](CONTRIBUTING.md", "](contributing.md")
+    markdown = markdown.replace("](CHANGELOG.md", "](changelog.md").replace("../CHANGELOG.md", "changelog.md")
     markdown = markdown.replace("../README.md", "README.md")
     markdown = re.sub(r"\.\./examples/(\w+)(\.py|\.md)?\)", r"examples/\1.md)", markdown)
     markdown = re.sub(r"\.\./deploy/systemd/[\w.]+", "examples/systemd.md", markdown)

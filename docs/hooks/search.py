@@ -10,6 +10,7 @@ from typing import Any
 
 LISTS = {
     "architecture.md",
+    "changelog.md",
     "concepts/bugs-found.md",
     "contributing.md",
     "design.md",
