@@ -1,11 +1,13 @@
 """What the simulator decides about children: when they end, what fails a run, and what is refused."""
 
+import io
 import multiprocessing
 import os
 import signal
 import sys
 import textwrap
 import time
+from contextlib import redirect_stdout
 from multiprocessing.shared_memory import SharedMemory
 from pathlib import Path
 
@@ -257,3 +259,39 @@ def test_a_queue_of_the_test_outlasts_a_program_that_has_filled_it():
         world.host("worker", main)
         world.run_for(3)
     assert results.get(timeout=60) == "done"
+
+
+@pytest.mark.parametrize(
+    "closing",
+    [
+        "sys.stdout.close()",
+        "sys.__stdout__.close()",
+        "sys.stdout.buffer.close()",
+        "io.TextIOWrapper(sys.stdout.detach()).close()",
+        "with sys.stdout: pass",
+    ],
+)
+def test_a_child_closes_only_its_own_output(closing, capsys):
+    child = textwrap.dedent(f"""
+        import io, sys
+        print("child")
+        {closing}
+        try:
+            print("lost")
+        except ValueError:
+            sys.stderr.write("closed")
+    """)
+    run(f"subprocess.run([sys.executable, '-c', {child!r}], check=True); print('parent')")
+    print("test")
+    assert capsys.readouterr() == ("child\nparent\ntest\n", "closed")
+
+
+def test_the_output_of_a_child_goes_to_the_current_stream_of_the_test(capsys):
+    child = "import time; print('early'); time.sleep(2); print('late')"
+    with World(isolated=True) as world:
+        host_of(world, f"subprocess.run([sys.executable, '-c', {child!r}])")
+        world.run_for(1)
+        with redirect_stdout(io.StringIO()) as redirected:
+            world.run_for(2)
+    assert capsys.readouterr().out == "early\n"
+    assert redirected.getvalue() == "late\n"
