@@ -3,7 +3,7 @@
 Promise: the README calls it a "deadlock free implementation" that reports crashes of workers as errors,
 and ``get_reusable_executor`` replaces a broken executor.
 
-The simulator cannot run loky's own start method, so this uses "spawn". Without psutil, loky would run pgrep.
+Without psutil, loky would run pgrep.
 """
 
 from contextlib import suppress
@@ -17,7 +17,7 @@ from gossamer.sim import World, scenario
 def render_pages() -> None:
     while True:
         with suppress(BrokenProcessPool):
-            executor = get_reusable_executor(2, context="spawn")
+            executor = get_reusable_executor(2)
             finish_batch([executor.submit(render, page) for page in PAGES])
 
 

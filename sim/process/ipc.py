@@ -5,6 +5,7 @@ Real semaphores and shared memory have names in ``/dev/shm``. Those would follow
 
 from __future__ import annotations
 
+import _multiprocessing  # type: ignore[import-not-found]
 import _posixshmem  # type: ignore[import-not-found]
 import errno
 import os
@@ -20,13 +21,14 @@ from sim.base.errors import NotSimulated
 from sim.process.file_objects import close_for_finalizer
 from sim.process.scheduler import Scheduler
 from sim.process.shutdown import disarm_at_end
-from sim.process.stand_ins import STAND_INS, Function, is_isolated, stand_in
+from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS, Function, is_isolated, isolated_stand_in, stand_in
 from sim.sockets.connection import os_error
 from sim.sockets.descriptors import Waitable
 from sim.sockets.kernel import Kernel
 from sim.sockets.real_files import avoid_collision
 
 RECURSIVE_MUTEX: int = vars(synchronize)["RECURSIVE_MUTEX"]
+_REAL_SEMAPHORE: Any = _multiprocessing.SemLock
 
 
 class _Counter(Waitable):
@@ -40,9 +42,10 @@ class _Counter(Waitable):
 class Semaphore:
     """``_multiprocessing.SemLock``. As on Linux, a holder that is killed does not release it."""
 
-    name = None
+    SEM_VALUE_MAX = _REAL_SEMAPHORE.SEM_VALUE_MAX
 
-    def __init__(self, kernel: Kernel, counter: _Counter, kind: int, maxvalue: int) -> None:
+    def __init__(self, kernel: Kernel, counter: _Counter, kind: int, maxvalue: int, name: str | None = None) -> None:
+        self.name = name
         self._kernel = kernel
         self._counter = counter
         self.kind = kind
@@ -99,6 +102,9 @@ class Semaphore:
     def _is_zero(self) -> bool:
         return not self._counter.value
 
+    def _after_fork(self) -> None:
+        self._acquired = 0
+
 
 def _attach(lock: Any, semaphore: Semaphore) -> None:
     lock._semlock = semaphore
@@ -124,6 +130,59 @@ def _rebuild_semaphore(scheduler: Scheduler, original: Function, lock: Any, stat
     if not isinstance(counter, _Counter):
         raise NotSimulated("a child cannot get a lock of the test or of another host: create it in the program")
     _attach(lock, Semaphore(kernel, counter, kind, maxvalue))
+
+
+def _isolated_kernel() -> Kernel | None:
+    """Return the kernel of the calling code, if that runs on an isolated host."""
+    scheduler = Scheduler.here()
+    if scheduler is None or not is_isolated(scheduler):
+        return None
+    return scheduler.loop.kernels.current()
+
+
+class _RawSemaphoreType(type):
+    def __instancecheck__(cls, value: object) -> bool:
+        if cls is _RawSemaphore:
+            return isinstance(value, _REAL_SEMAPHORE | Semaphore)
+        return super().__instancecheck__(value)
+
+
+class _RawSemaphore(_REAL_SEMAPHORE, metaclass=_RawSemaphoreType):  # type: ignore[misc]
+    """Replaces ``_multiprocessing.SemLock``, on which loky builds its own locks. It is real outside isolated hosts."""
+
+    def __new__(cls, kind: int, value: int, maxvalue: int, name: str, unlink: bool) -> Any:
+        if cls is not _RawSemaphore:  # a subclass needs an instance of its own
+            return super().__new__(cls, kind, value, maxvalue, name, unlink)
+        kernel = _isolated_kernel()
+        if kernel is None:
+            return _REAL_SEMAPHORE(kind, value, maxvalue, name, unlink)
+        if value < 0:
+            raise os_error(errno.EINVAL)
+        if name in kernel.semaphore_names:
+            raise os_error(errno.EEXIST)
+        counter = _Counter(value)
+        if unlink:
+            return Semaphore(kernel, counter, kind, maxvalue)
+        kernel.semaphore_names[name] = counter
+        return Semaphore(kernel, counter, kind, maxvalue, name)
+
+    @classmethod
+    def _rebuild(cls, handle: int, kind: int, maxvalue: int, name: str | None) -> Any:
+        kernel = _isolated_kernel()
+        if kernel is not None:
+            counter = kernel.semaphores.get(handle) if name is None else kernel.semaphore_names.get(name)
+            if isinstance(counter, _Counter):
+                return Semaphore(kernel, counter, kind, maxvalue, name)
+        return _REAL_SEMAPHORE._rebuild(handle, kind, maxvalue, name)  # the test may have made it
+
+
+ISOLATED_STAND_INS.append((_multiprocessing, "SemLock", lambda _: _RawSemaphore))
+
+
+@isolated_stand_in(_multiprocessing, "sem_unlink")
+def _remove_semaphore(scheduler: Scheduler, original: Function, name: str) -> None:
+    if scheduler.loop.kernels.current().semaphore_names.pop(name, None) is None:
+        original(name)
 
 
 @stand_in(resource_tracker, "ensure_running", "register", "unregister", "getfd")

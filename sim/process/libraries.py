@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _multiprocessing  # type: ignore[import-not-found]
 import asyncio
 import ctypes.util
 import os
@@ -19,6 +20,8 @@ from sim.process.stand_ins import Function, dispatching, isolated_stand_in, stan
 
 # These keep their steps, channels and callbacks in sets, whose order depends on hashes and memory addresses.
 _ITERATE_OVER_SETS = ("celery.bootsteps", "kombu.asynchronous.hub", "kombu.transport.redis")
+# These keep the class of real semaphores, if they were imported before the world.
+_BIND_SEMAPHORES = ("loky.backend.synchronize", "joblib.externals.loky.backend.synchronize")
 
 
 class _OrderedSet(MutableSet[Any]):
@@ -64,6 +67,10 @@ def adapt_libraries() -> None:
         _replace_loop(uvloop)
     if psutil := getattr(sys.modules.get("psutil"), "_psplatform", None):
         adapt_psutil(psutil)
+    for name in _BIND_SEMAPHORES:
+        module: Any = sys.modules.get(name)
+        if hasattr(module, "_SemLock"):
+            module._SemLock = _multiprocessing.SemLock
     refuse_foreign_loops()
 
 

@@ -31,15 +31,21 @@ _IS_OWNED = _RLOCK._is_owned
 _SEMAPHORE: Any = _multiprocessing.SemLock  # below the locks and events of multiprocessing, which threads also use
 _ACQUIRE[_SEMAPHORE] = _SEMAPHORE.acquire
 
-_waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
+_waiting: dict[object, dict[SimThread, None]] = {}  # by ``_key_of`` a lock or queue
 _holders: dict[object, tuple[Process, SimThread | None]] = {}  # by lock: the process and thread that hold it
 _wanted: dict[SimThread | None, object] = {}  # what threads wait for without a timeout
+
+
+def _key_of(resource: Any) -> object:
+    """What its waiters are filed under. The copies of a real semaphore are different objects with one handle."""
+    return resource.handle if isinstance(resource, _SEMAPHORE) else resource
 
 
 def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], seconds: float | None) -> bool:
     """Block the calling thread until ``take()`` succeeds. Returns false after ``seconds``."""
     thread = scheduler.caller()
-    waiters = _waiting.setdefault(resource, {})
+    key = _key_of(resource)
+    waiters = _waiting.setdefault(key, {})
     waiters[thread] = None
     try:
         if seconds is None:
@@ -50,7 +56,7 @@ def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], se
         _wanted.pop(thread, None)
         del waiters[thread]
         if not waiters:
-            del _waiting[resource]
+            del _waiting[key]
 
 
 def _wait_for_lock(scheduler: Scheduler, lock: Any, acquire: Function, seconds: float | None) -> bool:
@@ -90,8 +96,8 @@ def _waking(original: Function) -> Function:
         result = original(resource, *args, **options)
         if resource in _holders and not (type(resource) is _RLOCK and _IS_OWNED(resource)):
             del _holders[resource]
-        if resource in _waiting:
-            for thread in [*_waiting.get(resource, ())]:
+        if _waiting:
+            for thread in [*_waiting.get(_key_of(resource), ())]:
                 if thread.scheduler.loop.thread == _thread.get_ident():
                     thread.wake()
         return result

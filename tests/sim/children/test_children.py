@@ -1,5 +1,6 @@
 """What the simulator decides about children: when they end, what fails a run, and what is refused."""
 
+import _multiprocessing
 import io
 import multiprocessing
 import os
@@ -295,3 +296,40 @@ def test_the_output_of_a_child_goes_to_the_current_stream_of_the_test(capsys):
             world.run_for(2)
     assert capsys.readouterr().out == "early\n"
     assert redirected.getvalue() == "late\n"
+
+
+def test_a_raw_semaphore_wakes_a_child_and_leaves_nothing_real_after_a_kill(capsys):
+    name = f"gossamer-test-{os.getpid()}"
+    source = f"""
+    from _multiprocessing import SemLock
+
+    def wait(*state):
+        SemLock._rebuild(*state).acquire()
+        print("acquired")
+
+    if __name__ == "__main__":
+        lock = SemLock(1, 0, 1, "/{name}", False)
+        state = lock.handle, lock.kind, lock.maxvalue, lock.name
+        multiprocessing.get_context("spawn").Process(target=wait, args=state).start()
+        time.sleep(1)
+        lock.release()
+        time.sleep(1000)
+    """
+    with World(isolated=True) as world:
+        host = host_of(world, source)
+        world.run_for(2)
+        host.kill()
+    assert capsys.readouterr().out == "acquired\n"
+    assert not Path(f"/dev/shm/sem.{name}").exists()
+
+
+def test_a_real_semaphore_of_the_test_wakes_a_waiter_with_a_copy():
+    lock = _multiprocessing.SemLock(1, 0, 1, f"/gossamer-test-{os.getpid()}", False)
+    copy = _multiprocessing.SemLock._rebuild(lock.handle, lock.kind, lock.maxvalue, lock.name)
+    _multiprocessing.sem_unlink(lock.name)
+    with World(isolated=True) as world:
+        host = world.host("app", lambda: copy.acquire())
+        world.run_for(1)
+        assert host.exit_code is None
+        lock.release()
+        world.run_until(lambda: host.exit_code == 0, within=1)
