@@ -4,22 +4,16 @@ Promise: transactions are atomic and durable, and ZEO "provides a consistent vie
 all clients". A transaction that holds the commit lock for longer than the server's timeout is aborted.
 """
 
-import sys
 import time
 from importlib import import_module
 
-import pytest
 import transaction
+import ZEO
 from common import check_recovery
 from persistent.mapping import PersistentMapping
 from transaction.interfaces import TransientError
 
 from gossamer.sim import World, scenario
-
-# If uvloop is installed, ZEO copies its `new_event_loop` before the simulator can replace that.
-with pytest.MonkeyPatch.context() as patch:
-    patch.setitem(sys.modules, "uvloop", None)
-    import ZEO.asyncio.compat
 
 
 def count(committed: list, recent: list) -> None:

@@ -9,7 +9,8 @@ import os
 import platform
 import sys
 from collections.abc import Iterable, Iterator, MutableSet
-from functools import cache
+from functools import cache, partial
+from types import FunctionType
 from typing import Any
 
 from sim.process.foreign_loops import refuse_foreign_loops
@@ -104,8 +105,38 @@ def _replace_loop(uvloop: Any) -> None:
     def run(_: Scheduler, __: Function, main: Any, *, debug: bool | None = None, **options: object) -> Any:
         return asyncio.run(main, debug=debug)
 
-    uvloop.run = dispatching(run, uvloop.run)
-    uvloop.new_event_loop = dispatching(lambda *_: asyncio.new_event_loop(), uvloop.new_event_loop)
+    def new_event_loop(_: Scheduler, __: Function) -> Any:
+        return asyncio.new_event_loop()
+
+    for name, function in (("run", run), ("new_event_loop", new_event_loop)):
+        original = getattr(uvloop, name)
+        # A name that was imported earlier still refers to the original. Without isolation, that gives a real loop,
+        # on which tests for 0.7 may rely.
+        _change_in_place(original, partial(_if_world_is_isolated, function))
+        setattr(uvloop, name, dispatching(function, original))
+
+
+def _if_world_is_isolated(
+    function: Function, scheduler: Scheduler, original: Function, /, *args: Any, **options: Any
+) -> Any:
+    if scheduler.is_isolated:
+        return function(scheduler, original, *args, **options)
+    return original(*args, **options)
+
+
+def _change_in_place(target: Any, function: Function) -> None:
+    """Give a Python function a stand-in, which also applies to the references to it that were taken earlier."""
+
+    def forward(*args: Any, _replacement: Function, **options: Any) -> Any:
+        return _replacement(*args, **options)
+
+    if not isinstance(target, FunctionType) or target.__closure__:  # a test may have replaced it
+        return
+    original = FunctionType(target.__code__, target.__globals__, target.__name__, target.__defaults__)
+    original.__kwdefaults__ = target.__kwdefaults__
+    # The new code runs with the globals of ``target``, so it gets the replacement as a default argument.
+    target.__kwdefaults__ = {"_replacement": dispatching(function, original)}
+    target.__code__ = forward.__code__
 
 
 @isolated_stand_in(os, "getloadavg")

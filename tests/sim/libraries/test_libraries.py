@@ -162,3 +162,22 @@ def test_a_program_that_asks_for_uvloop_gets_the_simulated_loop():
     with World() as world:
         host = world.host("app", lambda: uvloop.run(asyncio.sleep(3600)))
         world.run_until(lambda: host.exit_code == 0, within=3700)
+
+
+UVLOOP_BY_NAME = """
+import asyncio
+from uvloop import new_event_loop, run
+from gossamer.sim import World
+
+with World(isolated=True) as world:
+    first = world.host("first", lambda: new_event_loop().run_until_complete(asyncio.sleep(3600)))
+    second = world.host("second", lambda: run(asyncio.sleep(3600)))
+    world.run_until(lambda: first.exit_code == second.exit_code == 0, within=3700)
+assert type(new_event_loop()).__module__ == "uvloop"
+assert run(asyncio.sleep(0, "real")) == "real"
+"""
+
+
+def test_functions_of_uvloop_that_were_imported_before_the_world_give_the_simulated_loop():
+    need("uvloop")
+    subprocess.run([sys.executable, "-c", UVLOOP_BY_NAME], check=True)  # here, an earlier world may have replaced them
