@@ -234,3 +234,15 @@ def test_a_swarm_on_the_command_line_stops_or_collects_and_speaks_json() -> None
     assert len({each["where"] for each in told["broken"]}) == 1
     held = runner.invoke(group, ["swarm", f"{STORIES}::holds", "--seeds", "3", "--jobs", "1", "--check", "0"])
     assert held.exit_code == 0 and "3 seeds" in held.output and "0 broke" in held.output
+
+
+def test_options_that_reach_no_node_are_reported_without_failing_the_run():
+    @scenario(isolated=True, reload=["click"])
+    def misplaced(world):
+        world.run_for(1)
+
+    outcome = misplaced.run(0)
+    assert outcome.error is None
+    assert not outcome.world.warnings
+    (warning,) = outcome.warnings
+    assert re.search("ignores reload.*world.host", warning)
