@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+import types
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -317,3 +318,21 @@ def test_sigstop_is_refused_with_a_remedy():
         with pytest.raises(NotSimulated, match="pause"):
             host.signal(signal.SIGSTOP)
         assert host.alive
+
+
+def import_dbos():
+    import dbos  # noqa: F401
+
+
+@pytest.mark.parametrize("use", ["import", "call", "closure", "none"])
+def test_a_restart_of_a_function_warns_of_the_packages_that_are_not_reloaded(use, monkeypatch):
+    dbos = types.ModuleType("dbos")
+    monkeypatch.setitem(sys.modules, "dbos", dbos)
+    programs = {"import": import_dbos, "call": lambda: import_dbos(), "closure": lambda: dbos, "none": lambda: sys}
+    with World(isolated=True) as world:
+        host = world.host("app", programs[use])
+        world.run_for(1)
+        assert not world._shown_warnings
+        host.restart()
+    assert not world.warnings  # tests for 0.7 assert this
+    assert ("old globals of dbos" in str(world._shown_warnings)) == (use != "none")

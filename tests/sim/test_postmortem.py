@@ -140,7 +140,9 @@ def test_neither_a_restart_nor_a_kill_hides_the_last_error():
 def test_a_timeout_suggests_reloading_only_a_package_that_has_raised(library):
     library.write_text("names = ['a']\ndef claim(): names.pop()")
     assert "reload=" not in notes_after("import courier; from courier import absent", restart=True)
-    assert "reload=['courier']" in notes_after("import click, courier; courier.claim()", restart=True)
+    assert "world.host or host.spawn, from reload=['courier']" in notes_after(
+        "import click, courier; courier.claim()", restart=True
+    )
 
 
 IN_A_GROUP = "async def main():\n    async with asyncio.TaskGroup():\n        assert 1 == 2" + RUN
