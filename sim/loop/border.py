@@ -61,8 +61,8 @@ NO_SUBPROCESS = (
 NO_FORK = (
     "fork is not simulated, since a subprocess would escape the simulation. On a host of World(isolated=True), start "
     "children with subprocess, or with the method 'spawn' of multiprocessing. For gunicorn, serve the app with "
-    "waitress or uvicorn; for Celery, pass --pool=solo; for rq, pass --worker-class=rq.SimpleWorker; for dramatiq, "
-    "call dramatiq.Worker(broker).start() in a script"
+    "waitress or uvicorn; for Celery, pass --pool=solo; for rq, pass --worker-class=rq.SimpleWorker. dramatiq "
+    "runs unchanged on an isolated host"
 )
 
 # The owner, name and error message of each function that is refused while a world runs.
