@@ -14,8 +14,9 @@ def program():
             results.append(server.recv(1))
 
 
+results = []
 for seed in range(20):
-    results = []
+    results.clear()
     with World(seed=seed, isolated=True) as world:
         world.host("app", program)
         world.run_until(lambda: results, within=30)
