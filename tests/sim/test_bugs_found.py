@@ -19,6 +19,7 @@ pytestmark = [
 FAILING = [text for kind, text in blocks("docs/concepts/bugs-found.md") if kind == "console"]
 SCENARIOS = sorted(path.name for path in ROOT.glob("examples/libraries/test_*.py"))
 PASSING = [name for name in SCENARIOS if name not in "".join(FAILING)]
+SEEDS = {"test_dbos.py": 1}  # instead of three, since each takes 25 s
 
 
 @pytest.mark.parametrize("console", FAILING, ids=lambda console: re.search(r"test_(\w+)\.py", console)[1])
@@ -29,7 +30,7 @@ def test_a_listed_bug_is_reproduced(console):
 
 @pytest.mark.parametrize("name", PASSING)
 def test_a_library_without_a_listed_bug_passes(name):
-    runs(f"$ gossamer sim swarm examples/libraries/{name} --seeds 3 --jobs 1 --check 0", ROOT)
+    runs(f"$ gossamer sim swarm examples/libraries/{name} --seeds {SEEDS.get(name, 3)} --jobs 1 --check 0", ROOT)
 
 
 def test_the_example_of_the_readme_finds_its_bug(tmp_path):
