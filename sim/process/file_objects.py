@@ -116,18 +116,18 @@ class RawFile(io.RawIOBase):
 
 
 class _BufferedReader(_pyio.BufferedReader):  # type: ignore[misc]
-    __class__ = io.BufferedReader
+    __class__ = io.BufferedReader  # type: ignore[assignment]
 
     def peek(self, size: int = 0) -> Any:
         return super().peek(1)  # as in C, it waits only if the buffer is empty; ``pickle`` asks for far more
 
 
 class _BufferedWriter(_pyio.BufferedWriter):  # type: ignore[misc]
-    __class__ = io.BufferedWriter
+    __class__ = io.BufferedWriter  # type: ignore[assignment]
 
 
 class _BufferedRandom(_pyio.BufferedRandom):  # type: ignore[misc]
-    __class__ = io.BufferedRandom
+    __class__ = io.BufferedRandom  # type: ignore[assignment]
 
 
 def open_descriptor(
