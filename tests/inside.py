@@ -265,3 +265,8 @@ def sql(space: Any, statement: str, **options: Any) -> Any:
 def running_statements(space: Any) -> int:
     """How many statements have a thread and a snapshot."""
     return sum(job.snapshot is not None for job in space._replica.indexes.statements._jobs)
+
+
+def copy_of_semaphore(lock: Any) -> Any:
+    """Open a raw ``_multiprocessing.SemLock`` again, as a child process does."""
+    return type(lock)._rebuild(lock.handle, lock.kind, lock.maxvalue, lock.name)

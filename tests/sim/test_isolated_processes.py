@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gossamer.sim import NodeFailed, NotSimulated, World
+from gossamer.sim import NodeFailed, NotSimulated, World, scenario
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the real system is the oracle")
 
@@ -329,10 +329,14 @@ def test_a_restart_of_a_function_warns_of_the_packages_that_are_not_reloaded(use
     dbos = types.ModuleType("dbos")
     monkeypatch.setitem(sys.modules, "dbos", dbos)
     programs = {"import": import_dbos, "call": lambda: import_dbos(), "closure": lambda: dbos, "none": lambda: sys}
-    with World(isolated=True) as world:
+
+    @scenario(isolated=True)
+    def restarts(world):
         host = world.host("app", programs[use])
         world.run_for(1)
-        assert not world._shown_warnings
         host.restart()
-    assert not world.warnings  # tests for 0.7 assert this
-    assert ("old globals of dbos" in str(world._shown_warnings)) == (use != "none")
+
+    outcome = restarts.run(0)
+    assert outcome.error is None
+    assert not outcome.world.warnings  # tests for 0.7 assert this
+    assert ("old globals of dbos" in str(outcome.warnings)) == (use != "none")

@@ -16,6 +16,7 @@ import pytest
 
 from gossamer.sim import NodeFailed, NotReached, World
 from sim.process import scheduler
+from tests import inside
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="children are simulated as on Linux")
 
@@ -325,7 +326,7 @@ def test_a_raw_semaphore_wakes_a_child_and_leaves_nothing_real_after_a_kill(caps
 
 def test_a_real_semaphore_of_the_test_wakes_a_waiter_with_a_copy():
     lock = _multiprocessing.SemLock(1, 0, 1, f"/gossamer-test-{os.getpid()}", False)
-    copy = _multiprocessing.SemLock._rebuild(lock.handle, lock.kind, lock.maxvalue, lock.name)
+    copy = inside.copy_of_semaphore(lock)
     _multiprocessing.sem_unlink(lock.name)
     with World(isolated=True) as world:
         host = world.host("app", lambda: copy.acquire())
