@@ -1,11 +1,14 @@
 """What the simulator decides about children: when they end, what fails a run, and what is refused."""
 
+import _multiprocessing
+import io
 import multiprocessing
 import os
 import signal
 import sys
 import textwrap
 import time
+from contextlib import redirect_stdout
 from multiprocessing.shared_memory import SharedMemory
 from pathlib import Path
 
@@ -13,6 +16,7 @@ import pytest
 
 from gossamer.sim import NodeFailed, NotReached, World
 from sim.process import scheduler
+from tests import inside
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="children are simulated as on Linux")
 
@@ -257,3 +261,76 @@ def test_a_queue_of_the_test_outlasts_a_program_that_has_filled_it():
         world.host("worker", main)
         world.run_for(3)
     assert results.get(timeout=60) == "done"
+
+
+@pytest.mark.parametrize(
+    "closing",
+    [
+        "sys.stdout.close()",
+        "sys.__stdout__.close()",
+        "sys.stdout.buffer.close()",
+        "io.TextIOWrapper(sys.stdout.detach()).close()",
+        "with sys.stdout: pass",
+    ],
+)
+def test_a_child_closes_only_its_own_output(closing, capsys):
+    child = textwrap.dedent(f"""
+        import io, sys
+        print("child")
+        {closing}
+        try:
+            print("lost")
+        except ValueError:
+            sys.stderr.write("closed")
+    """)
+    run(f"subprocess.run([sys.executable, '-c', {child!r}], check=True); print('parent')")
+    print("test")
+    assert capsys.readouterr() == ("child\nparent\ntest\n", "closed")
+
+
+def test_the_output_of_a_child_goes_to_the_current_stream_of_the_test(capsys):
+    child = "import time; print('early'); time.sleep(2); print('late')"
+    with World(isolated=True) as world:
+        host_of(world, f"subprocess.run([sys.executable, '-c', {child!r}])")
+        world.run_for(1)
+        with redirect_stdout(io.StringIO()) as redirected:
+            world.run_for(2)
+    assert capsys.readouterr().out == "early\n"
+    assert redirected.getvalue() == "late\n"
+
+
+def test_a_raw_semaphore_wakes_a_child_and_leaves_nothing_real_after_a_kill(capsys):
+    name = f"gossamer-test-{os.getpid()}"
+    source = f"""
+    from _multiprocessing import SemLock
+
+    def wait(*state):
+        SemLock._rebuild(*state).acquire()
+        print("acquired")
+
+    if __name__ == "__main__":
+        lock = SemLock(1, 0, 1, "/{name}", False)
+        state = lock.handle, lock.kind, lock.maxvalue, lock.name
+        multiprocessing.get_context("spawn").Process(target=wait, args=state).start()
+        time.sleep(1)
+        lock.release()
+        time.sleep(1000)
+    """
+    with World(isolated=True) as world:
+        host = host_of(world, source)
+        world.run_for(2)
+        host.kill()
+    assert capsys.readouterr().out == "acquired\n"
+    assert not Path(f"/dev/shm/sem.{name}").exists()
+
+
+def test_a_real_semaphore_of_the_test_wakes_a_waiter_with_a_copy():
+    lock = _multiprocessing.SemLock(1, 0, 1, f"/gossamer-test-{os.getpid()}", False)
+    copy = inside.copy_of_semaphore(lock)
+    _multiprocessing.sem_unlink(lock.name)
+    with World(isolated=True) as world:
+        host = world.host("app", lambda: copy.acquire())
+        world.run_for(1)
+        assert host.exit_code is None
+        lock.release()
+        world.run_until(lambda: host.exit_code == 0, within=1)
