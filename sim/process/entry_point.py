@@ -28,7 +28,6 @@ class EntryPoint(NamedTuple):
     name: str
     run: Callable[[], object]
     app: AppModules | None
-    function: Callable[[], object] | None = None  # the program, if the test has passed a function itself
 
 
 def entry_point(
@@ -46,7 +45,7 @@ def entry_point(
                 "reload and share do not apply to a function, which shares all modules with the test: name it as "
                 '"module:function"'
             )
-        return EntryPoint(getattr(main, "__name__", "main"), partial(_call, main), None, main)
+        return EntryPoint(getattr(main, "__name__", "main"), partial(_call, main), None)
     name = os.fspath(main)
     if name.endswith(".py") or not isinstance(main, str):
         script = Path(name).resolve()

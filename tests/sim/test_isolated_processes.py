@@ -6,7 +6,6 @@ import signal
 import subprocess
 import sys
 import time
-import types
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -15,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gossamer.sim import NodeFailed, NotSimulated, World, scenario
+from gossamer.sim import NodeFailed, NotSimulated, World
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the real system is the oracle")
 
@@ -318,25 +317,3 @@ def test_sigstop_is_refused_with_a_remedy():
         with pytest.raises(NotSimulated, match="pause"):
             host.signal(signal.SIGSTOP)
         assert host.alive
-
-
-def import_dbos():
-    import dbos  # noqa: F401
-
-
-@pytest.mark.parametrize("use", ["import", "call", "closure", "none"])
-def test_a_restart_of_a_function_warns_of_the_packages_that_are_not_reloaded(use, monkeypatch):
-    dbos = types.ModuleType("dbos")
-    monkeypatch.setitem(sys.modules, "dbos", dbos)
-    programs = {"import": import_dbos, "call": lambda: import_dbos(), "closure": lambda: dbos, "none": lambda: sys}
-
-    @scenario(isolated=True)
-    def restarts(world):
-        host = world.host("app", programs[use])
-        world.run_for(1)
-        host.restart()
-
-    outcome = restarts.run(0)
-    assert outcome.error is None
-    assert not outcome.world.warnings  # tests for 0.7 assert this
-    assert ("old globals of dbos" in str(outcome.warnings)) == (use != "none")
