@@ -13,6 +13,7 @@ import pytest
 
 from crdt.tables import index as indexes
 from crdt.tables.index import mirror_of
+from crdt.tables.mirror_table import MirrorTable
 from crdt.tables.model import model_of
 from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import outlined_model
@@ -114,14 +115,8 @@ async def test_queries_follow_new_fields_and_indexes_through_stops_and_kills(tmp
 def read_ids(monkeypatch):
     """The ids whose whole rows an index has made."""
     ids = []
-    update_rows = indexes.Index._update_rows
-
-    def record(index, doc, table):
-        before = {*index._backlog.ids}
-        update_rows(index, doc, table)
-        ids.extend(before - {*index._backlog.ids})
-
-    monkeypatch.setattr(indexes.Index, "_update_rows", record)
+    replace = MirrorTable.replace
+    monkeypatch.setattr(MirrorTable, "replace", lambda *args: ids.extend(args[1]) or replace(*args))
     return ids
 
 
