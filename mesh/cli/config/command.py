@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import click
 
@@ -12,6 +13,8 @@ from mesh.cli.output.printer import complain
 
 if TYPE_CHECKING:
     from mesh.cli.config.configuration import Configuration
+
+Section: TypeAlias = tuple[str, Sequence[str]]  # a heading in the help, and the flags of its options
 
 EPILOG = """\
 Each option and setting is also a key of the file of --config, and an environment variable: --secret-file is
@@ -49,10 +52,23 @@ def config_options(function: F) -> F:
 
 
 class MemberCommand(Command):
-    """A command that also reads options from a file and the environment. Other keys are passed as ``settings``."""
+    """A command that also reads options from a file and the environment. Other keys are passed as ``settings``.
 
-    def __init__(self, *positional: Any, **named: Any) -> None:
+    ``sections`` groups the options in the help. It leaves the order of ``params`` alone, which ``--check`` follows.
+    """
+
+    def __init__(self, *positional: Any, sections: Sequence[Section] = (), **named: Any) -> None:
         super().__init__(*positional, **named, epilog=EPILOG)
+        self.sections = sections
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
+        unlisted = {option.opts[0]: row for option in options if (row := option.get_help_record(ctx))}
+        for title, flags in self.sections:
+            with formatter.section(title):
+                formatter.write_dl([unlisted.pop(flag) for flag in flags])
+        with formatter.section("Other options" if self.sections else "Options"):
+            formatter.write_dl(list(unlisted.values()))
 
     def options_by_key(self) -> dict[str, click.Parameter]:
         """Return the options that a configuration can set, by key. Node settings are not included."""

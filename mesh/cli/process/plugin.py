@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
+
+import click
 
 from mesh.base.extensions import entry_points, load
 from mesh.cli.input.options import F
@@ -13,6 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from mesh import Node
+    from mesh.cli.config.command import Section
     from mesh.cli.process.up_options import UpOptions
 
 
@@ -23,6 +26,7 @@ class Plugin:
     """
 
     options: ClassVar[Sequence[Callable[[Any], Any]]] = ()  # decorators of click, in the order of the help
+    section: ClassVar[str] = ""  # their heading in the help; without one they are among the "Other options"
 
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
         """Read the values of its options from ``given``. Returns ``options`` with what they mean for the node."""
@@ -58,6 +62,17 @@ def installed_plugins() -> list[type[Plugin]]:
 
 def options_of(plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:
     return with_options([option for plugin in plugins for option in plugin.options])
+
+
+def sections_of(plugins: Iterable[type[Plugin]]) -> Iterator[Section]:
+    """Yield the section in the help of each plugin that names one."""
+    for plugin in plugins:
+        if plugin.section:
+            # A decorator shows its flags only when it is applied, so apply them to an empty command.
+            command = click.Command(None)
+            for add_option in plugin.options:
+                add_option(command)
+            yield plugin.section, [option.opts[0] for option in command.params]
 
 
 def with_options(options: Sequence[Callable[[Any], Any]]) -> Callable[[F], F]:

@@ -358,6 +358,47 @@ def test_every_command_is_in_a_section_of_the_help() -> None:
         assert {*group.commands} <= {*group.list_commands(click.Context(group))}
 
 
+def flags_by_heading(command: click.Command) -> dict[str, list[str]]:
+    """The first word of each row in the help of ``command``, by the heading above it."""
+    text = CliRunner().invoke(command, ["--help"], terminal_width=80).output
+    sections = re.findall(r"^(\w.*):\n((?:  .*\n)+)", text, re.M)
+    return {heading: re.findall(r"^  ([^\s,]+)", rows, re.M) for heading, rows in sections}
+
+
+@pytest.mark.parametrize("name", ["up", "run"])
+def test_help_lists_each_option_once_by_topic_with_the_main_ones_first(name: str) -> None:
+    from mesh.cli.commands.root import gossamer as root
+
+    command = root.commands[name]
+    sections = flags_by_heading(command)
+    assert next(iter(sections.items())) == ("Main options", ["--data", "--secret-file", "--join", "--pair"])
+    assert sections["Restoring a backup"] == ["--restore", "--member", "--identity"]
+    assert sections["Other options"] == ["--chaos", "-h"], "a new option needs a section"
+    declared = [option.opts[0] for option in command.params if isinstance(option, click.Option)]
+    listed = [flag for flags in sections.values() for flag in flags]
+    assert sorted(listed) == sorted([*declared, "-h"])
+
+
+def test_a_plugin_names_its_own_section_of_the_help() -> None:
+    from mesh.cli.config.command import MemberCommand
+    from mesh.cli.process.plugin import Plugin, options_of, sections_of
+
+    class Greetings(Plugin):
+        section = "Greetings"
+        options = (click.option("--greet/--no-greet"), click.option("--greeting"))
+
+    class WithoutSection(Plugin):
+        options = (click.option("--wave"),)
+
+    plugins = [WithoutSection, Greetings]
+
+    @click.command(cls=MemberCommand, sections=list(sections_of(plugins)))
+    @options_of(plugins)
+    def up() -> None: ...
+
+    assert flags_by_heading(up) == {"Greetings": ["--greet", "--greeting"], "Other options": ["--wave", "--help"]}
+
+
 def test_every_command_is_on_its_page() -> None:
     from mesh.cli.commands.root import gossamer as root
 
@@ -368,7 +409,9 @@ def test_every_command_is_on_its_page() -> None:
     assert "up" in names and "demo" in names
     assert [name for name in names if f"\n## {name}\n" not in page] == []
     assert "Usage: gossamer task submit" in page and "`GOSSAMER_DATA` for `--data`" in page
-    assert "(../operations/configuration.md)" in page.partition("\n## up\n")[2].partition("\n## ")[0]
+    about_up = page.partition("\n## up\n")[2].partition("\n## ")[0]
+    assert "(../operations/configuration.md)" in about_up
+    assert "\nMain options:\n  --data" in about_up
 
 
 def test_a_bench_that_is_none_is_used_wrongly_and_those_that_are_are_told() -> None:

@@ -13,7 +13,7 @@ import click
 
 from mesh.base.extensions import load, require
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.commands.nodes import read_options, up
+from mesh.cli.commands.nodes import FURTHER_SECTIONS, MAIN_SECTION, read_options, up
 from mesh.cli.config.command import MemberCommand, current_configuration
 from mesh.cli.input.options import PathName, client_of, command, node_options
 from mesh.cli.output.printer import Output, complain
@@ -31,7 +31,9 @@ _folder_option = click.Option(
 
 
 @command(
-    cls=MemberCommand, params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option, _folder_option]
+    cls=MemberCommand,
+    params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option, _folder_option],
+    sections=(MAIN_SECTION, ("The program", ("--reload", "--folder")), *FURTHER_SECTIONS),
 )
 def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bool, **options: Any) -> int:
     """Run a node with the agents that FILE defines, or all agents of a crew (CREW.toml), until Ctrl-C.

@@ -217,6 +217,7 @@ def _cells(row: dict[str, Any]) -> dict[str, Any]:
 class ArchivePlugin(Plugin):
     """The options of ``gossamer up``."""
 
+    section = "Archive"
     options = (
         click.option(
             "--archive",

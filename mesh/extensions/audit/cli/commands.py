@@ -247,6 +247,7 @@ add_join_options(audit)
 class AuditPlugin(Plugin):
     """The options of ``gossamer up``."""
 
+    section = "Audit log"
     options = (
         click.option(
             "--audit/--no-audit",

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 class RestorePlugin(Plugin):
     """Restores only into a data directory without a node, since a service repeats its options at each start."""
 
+    section = "Restoring a backup"
     options = (
         click.option(
             "--restore",

@@ -46,6 +46,7 @@ use.params += join_options()
 class ConsensusPlugin(Plugin):
     """The options of ``gossamer up``."""
 
+    section = "Locks, leaders and keys"
     options = (
         click.option(
             "--consensus",

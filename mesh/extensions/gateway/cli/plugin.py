@@ -26,6 +26,7 @@ _detail = partial(click.option, cls=ServerOption, servers=tuple(KINDS))
 
 
 class GatewayPlugin(Plugin):
+    section = "A2A and MCP gateways"
     options = (
         *(
             click.option(f"--{kind}", metavar="HOST:PORT", help=f"Address of an {kind.upper()} gateway to all agents.")

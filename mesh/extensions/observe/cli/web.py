@@ -52,6 +52,7 @@ def _web_options(*, is_alone: bool) -> list[Callable[[Any], Any]]:
 class WebPlugin(Plugin):
     """The page opens before the node starts, and closes after it has stopped, so that /healthz always answers."""
 
+    section = "Live page and metrics"
     options = _web_options(is_alone=False)
 
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:

@@ -30,6 +30,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
 
 
 class YjsPlugin(Plugin):
+    section = "Yjs rooms"
     options = (
         click.option(
             "--yjs", metavar="HOST:PORT", help="Serve Yjs rooms to y-websocket clients, at ws://HOST:PORT/ROOM."
