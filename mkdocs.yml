@@ -21,7 +21,7 @@ theme:
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight, toc.follow]
 extra_css: [theme/extra.css]
 
-hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/commands.py, docs/hooks/search.py]
+hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/topics.py, docs/hooks/commands.py, docs/hooks/search.py]
 exclude_docs: /hooks/
 not_in_nav: /examples/
 watch: [README.md, CONTRIBUTING.md, examples]
@@ -47,7 +47,10 @@ plugins:
           paths: [.]
           options:
             preload_modules: [crdt, mesh, sim]
-            extensions: ["docs/hooks/attributes.py:TupleAttributes", "docs/hooks/attributes.py:InternalMembers"]
+            extensions:
+              - docs/hooks/attributes.py:TupleAttributes
+              - docs/hooks/attributes.py:InternalMembers
+              - docs/hooks/attributes.py:OldNames
             docstring_style: null
             filters: ["!^_", "^__(await|aiter|aenter|enter)__$"]
             inherited_members: true

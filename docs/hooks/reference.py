@@ -29,7 +29,9 @@ from mesh.extensions.agents.cli.commands import run
 from mesh.extensions.gateway.http.open_requests import OpenRequests
 from mesh.extensions.observe.metrics.exposition import PREFIX
 
-MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.yjs")
+MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.dask", "gossamer.yjs")
+# Importing these needs Dask, which the site does not install. mkdocstrings only reads their source.
+NOT_IMPORTED = {"MeshCluster"}
 PACKAGES = ("crdt", "mesh", "sim", "transport")
 PLACEHOLDER = re.compile(r"^\*`make docs` generates .*$", re.M)
 
@@ -43,12 +45,18 @@ PAGES = {
     "tasks": ("Tasks", "TaskContext"),
     "client": ("Client", "Client"),
     "blobs": ("Blobs", "Blobs"),
+    "locks": ("Locks, leaders and keys", "Lock"),
+    "backups": ("Backups", "Backup"),
+    "archive": ("The archive", "Archive"),
+    "brokers": ("Brokers", "Route"),
+    "discovery": ("Discovery and registries", "Registry"),
     "extensions": ("Extensions", "Extension"),
     "events": ("Events", "Fact"),
     "sim": ("gossamer.sim", "World"),
     "crdt": ("gossamer.crdt", "Document"),
     "a2a": ("gossamer.a2a", "A2AGateway"),
     "mcp": ("gossamer.mcp", "MCPGateway"),
+    "dask": ("gossamer.dask", "MeshCluster"),
     "yjs": ("gossamer.yjs", "Rooms"),
 }
 # The page of a name of ``gossamer``, by a part of the module that defines it. All other names are on the page "node".
@@ -65,6 +73,20 @@ PAGE_OF_PACKAGE = {
     "extension": "extensions",
     "client": "client",
     "reasons": "events",
+    "consensus": "locks",
+    "backup": "backups",
+    "archive": "archive",
+    "brokers": "brokers",
+    "registries": "discovery",
+}
+# Names whose module says nothing about their topic.
+PAGE_OF_NAME = {
+    "Announcement": "discovery",
+    "Discovery": "discovery",
+    "Hint": "discovery",
+    "Peer": "extensions",
+    "Timer": "extensions",
+    "Url": "extensions",
 }
 
 
@@ -91,6 +113,8 @@ class Public:
             return self.module.removeprefix("gossamer.")
         if self.name.startswith("Blocking"):
             return "blocking"
+        if self.name in PAGE_OF_NAME:
+            return PAGE_OF_NAME[self.name]
         parts = getattr(self.value, "__module__", "").split(".")
         return next((PAGE_OF_PACKAGE[each] for each in parts if each in PAGE_OF_PACKAGE), "node")
 
@@ -104,7 +128,7 @@ def public_names() -> list[Public]:
     found: list[Public] = []
     paths: dict[object, str] = {}
     for module in map(import_module, MODULES):
-        values = {name: getattr(module, name) for name in _listed_names(module)}
+        values = {name: None if name in NOT_IMPORTED else getattr(module, name) for name in _listed_names(module)}
         for name in sorted(values, key=lambda name: name != getattr(values[name], "__name__", name)):  # aliases last
             value, path = values[name], f"{module.__name__}.{name}"
             if inspect.isfunction(value) and value.__module__.endswith(f".{name}"):
@@ -194,14 +218,15 @@ def _api_page(page: str) -> Iterator[str]:
     if title in MODULES:
         yield inspect.getdoc(import_module(title)) or ""
         others = [each.link for each in public_names() if each.module == title and each not in names_on(page)]
-        yield f"Also in this module, and described on other pages: {', '.join(others)}."
+        if others:
+            yield f"Also in this module, and described on other pages: {', '.join(others)}."
     else:
         yield "Import these names from `gossamer`."
     for each in sorted(names_on(page), key=lambda each: each.name != first):
         if page == "events":
             yield _described(each, show_attribute_values=True, inherited_members=False, members_order="source")
         elif each.name == "CoreNode":  # ``Node`` shows its members
-            yield _described(each, members=False, merge_init_into_class=False)
+            yield _described(each, members=False, inherited_members=False, merge_init_into_class=False)
         else:
             is_constant = isinstance(each.value, int)
             yield _described(each, show_attribute_values=is_constant, merge_init_into_class=_can_be_made(each.value))

@@ -35,8 +35,8 @@ REMEDY = "space.rejected_writes() lists them; write again what still matters, th
 class LostWrite:
     """One operation of this node that could not be merged, as ``space.rejected_writes()`` returns it.
 
-    ``origin`` and ``seq`` identify the operation. ``at_ms`` is the writer's wall-clock time, in milliseconds since
-    1970. ``path`` is the place that was written; an object in a list is named by the actor that inserted it, that
+    ``origin`` and ``seq`` identify the operation. ``at_ms`` is the writer's wall-clock time, in milliseconds
+    since 1970. ``path`` is the place that was written; an object in a list is named by the actor that inserted it, that
     operation's number, and the offset within it.
 
     ``type`` is the type of the value, or "" for the deletion of a key. ``act`` is the name of the operation. ``fields``
