@@ -108,7 +108,8 @@ lint: $(STAMP)
 
 docs: $(VENV)/.docs
 	$(BIN)/python -m mkdocs build --strict
-	echo "make: open site/index.html"
+	echo "make: the search needs a server. Run this command, and open http://127.0.0.1:8000/"
+	echo "$(BIN)/python -m http.server --bind 127.0.0.1 --directory site 8000"
 
 format: $(STAMP)
 	$(BIN)/ruff format .
