@@ -32,7 +32,8 @@ class HostedNode(Node):
         await ControlSocket.of(self)._finish_commands()
 
     def _mesh_without_invitation(self, storage: Storage, mesh: Mesh) -> Mesh:
-        # A notebook may inherit the directory at any moment, and must not then cut it off or open it to strangers.
+        # A client without the secret, such as a notebook, may become the host at any moment. Its node would be
+        # separated from the other members, or admit strangers.
         if self._secret is None and without_secret(storage, mesh) is not None:
             raise ValueError(
                 f"{self._data} belongs to a mesh with a secret, and no other process runs its node: "
@@ -41,6 +42,6 @@ class HostedNode(Node):
         return mesh
 
     async def _wait_for_comparison(self, runtime: Runtime, known: Known) -> None:
-        # The wait protects a directory that was restored, which the previous host has ruled out.
+        # The wait protects a directory that was restored from a backup. The previous host has ruled that case out.
         if not self.is_takeover:
             await super()._wait_for_comparison(runtime, known)

@@ -40,7 +40,7 @@ class Root(MapStore):
     closed: dict[int, int] = msgspec.field(default_factory=dict)  # the end of each closed log, by actor number
     forgets: bool = False  # whether any ``Barrier`` was seen, after which tombstones may be purged
     is_asked: bool = False  # whether a leader waits for this replica's next change
-    backoff: int = 0  # the chances to lead that are still to be skipped
+    backoff: int = 0  # how many attempts to lead a garbage collection this replica skips, since another leads one
 
     def live_keys(self) -> list[str]:
         return [key for key in super().live_keys() if not is_reserved(key)]

@@ -11,17 +11,23 @@ PREFIX = "made-by-a-test-"
 
 
 def own_mesh(env: object = None) -> str | None:
-    """Return that name for a node or client with this ``env=``. A simulated one has none, so its seed repeats."""
+    """Return the test's random mesh name, if any. A simulated node gets None, so that its run stays repeatable."""
     return os.environ.get(VARIABLE) if env is None and SIMULATED.get() is None else None
 
 
 def default_name(stored: str | None, env: object) -> str | None:
-    """Return the mesh of a node that names none. Outside of tests it is never a test's, so its directory is refused."""
+    """Return the mesh name for a node without ``mesh=``, given the name that its directory has ``stored``.
+
+    Outside of tests, a name that a test has stored is ignored. The node then refuses that directory as another mesh's.
+    """
     of_test = own_mesh(env)
     return stored if stored and (of_test or not stored.startswith(PREFIX)) else of_test
 
 
 def kept_apart(mesh: Mesh, env: object) -> Mesh:
-    """An existing directory keeps its name and its members' addresses in a test. So only a key keeps them out."""
+    """In a test, return ``mesh`` with a handshake key that only the test's nodes have.
+
+    An existing directory keeps its mesh name and its members' addresses, so a random name cannot isolate its node.
+    """
     of_test = None if mesh.name.startswith(PREFIX) else own_mesh(env)
     return mesh if of_test is None else replace(mesh, proof_key=mesh.id + of_test.encode())

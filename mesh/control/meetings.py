@@ -33,7 +33,10 @@ class Meetings:
         context.observe(lambda event: self._look() if trust.private and isinstance(event, LinkOpened) else None)
 
     def among(self, members: Iterable[NodeId], asker: NodeId) -> dict[str, list[NodeId]]:
-        """Those of ``members`` that this node has met within its lease, for each namespace that ``asker`` is in."""
+        """For each namespace that ``asker`` may read, return the ``members`` that this node has met recently.
+
+        A meeting counts until this node's lease (``lease_s``, or less without a disk) has passed since its end.
+        """
         self._look()
         members = set(members)
         return {

@@ -173,7 +173,10 @@ class Extension:
         yield
 
     def _items_at_stop(self, count: int) -> AsyncGenerator[StoredItem, None]:
-        """Like ``_stored_items``, during the hand-over. The newest ``count`` that a backup needs are enough."""
+        """Like ``_stored_items``, but called during the hand-over.
+
+        Of the items that a backup needs, the caller keeps only the newest ``count``. An override may omit the others.
+        """
         return self._stored_items()
 
     def _lacks_successor(self) -> bool:

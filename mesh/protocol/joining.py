@@ -136,7 +136,8 @@ class Joining:
 
     def __init__(self, *, may_be_alone: bool) -> None:
         self.may_be_alone = may_be_alone  # the argument ``alone`` of the node
-        # A node with an invitation replaces both. The second names the expired certificates that isolate it, if any.
+        # A node with an invitation replaces these two attributes. ``describe_expiry`` then names the expired
+        # certificates that isolate the node, if any.
         self.usual_advice = f"{CHECK_MEMBERS}, and that the secret is the same"
         self.describe_expiry: Callable[[], str] = lambda: ""
         self._node: Surroundings | None = None  # links open, and ask this object, before the search begins

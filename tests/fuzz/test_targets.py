@@ -36,7 +36,7 @@ def test_honest_bytes_pass(name: str) -> None:
 @pytest.mark.parametrize("name", sorted(TARGETS))
 @settings(PROFILE, max_examples=30)
 @given(seed=st.integers(0, 1 << 32))
-def test_bent_bytes_end_well(name: str, seed: int) -> None:
+def test_parsers_survive_mutated_input(name: str, seed: int) -> None:
     bend(name, seed)
 
 
@@ -49,7 +49,7 @@ def test_what_was_found_stays_mended(name: str, seed: int) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("name", sorted(TARGETS))
-def test_thousands_of_bent_bytes_end_well(name: str) -> None:
+def test_parsers_survive_thousands_of_mutated_inputs(name: str) -> None:
     for seed in range(3000):
         bend(name, seed)
 

@@ -123,7 +123,7 @@ def test_what_is_over_is_not_told() -> None:
     ]
 
 
-def test_oneself_at_ones_own_address_is_nothing_to_tell() -> None:
+def test_a_node_that_reaches_itself_at_its_own_address_is_not_reported() -> None:
     """In containers of several hosts all are at 172.17.0.2, and each that dials another there finds itself."""
     me = {"id": "me", "addresses": ["10.0.0.2:17470"]}
     rows = [candidate("selfie", node="carl-id"), {"kind": "refused", "address": "10.0.0.2:5", "reason": "selfie"}]

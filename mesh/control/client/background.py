@@ -37,7 +37,7 @@ class PerProcess(Generic[T]):
         return own
 
     def of_neighbours(self) -> list[T]:
-        """Return those of the other simulated processes on this machine. Real processes have none."""
+        """Return the values of the other simulated processes on this machine. Outside the simulator, return []."""
         simulated = SIMULATED.get()
         return [] if simulated is None else [other[self] for other in simulated.neighbours() if self in other]
 

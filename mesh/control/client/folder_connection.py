@@ -47,7 +47,7 @@ class Folder(Protocol):
 
 
 class FolderConnection(Connection):
-    """Keeps a client connected to the node of ``folder``, and starts that whenever no process runs it."""
+    """Keeps a client connected to the node of ``folder``, and starts the node whenever no process runs it."""
 
     def __init__(self, folder: Folder, timeout_s: float, memory: Memory) -> None:
         self._folder = folder

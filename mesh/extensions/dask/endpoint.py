@@ -25,7 +25,7 @@ class RunningScheduler(Protocol):
     async def has_scattered_data(self) -> bool: ...
 
     async def move_to(self, host: str, port: int) -> None:
-        """Listen there, and no longer at the former place. Raises ``OSError``, and then nothing has changed."""
+        """Listen at this address instead of the former one. After an ``OSError``, nothing has changed."""
 
 
 class Endpoint:
@@ -46,7 +46,10 @@ class Endpoint:
         self._probe.close()
 
     async def follow(self, scheduler: RunningScheduler, is_any_left_out: bool) -> bool:
-        """Move if that is due, and return whether it was. Raises ``OSError`` and ``RuntimeError``."""
+        """Move the scheduler if it needs another address, and return whether it has moved.
+
+        Raises ``OSError`` and ``RuntimeError``.
+        """
         if not await self._may_move(scheduler, is_any_left_out):
             return False
         host = await self._choose_host(self.place.host)

@@ -11,7 +11,7 @@ from pkgutil import resolve_name
 from mesh.base.version import own_version
 from mesh.extensions.dask.protocol import dask_version
 
-# Each with the parameters or the fields that are used.
+# The internal names of Dask that gossamer uses, each with the parameters or fields that it relies on.
 USED: dict[str, tuple[str, ...]] = {
     # scheduler.py
     "distributed.protocol.pickle:dumps": ("buffer_callback",),
@@ -39,7 +39,7 @@ USED: dict[str, tuple[str, ...]] = {
 
 
 def check() -> None:
-    """Raise ``RuntimeError`` if one of them is missing."""
+    """Raise ``RuntimeError`` if the installed Dask lacks anything in ``USED``."""
     for target, names in USED.items():
         try:
             found = resolve_name(target)

@@ -26,7 +26,7 @@ def check_names(names: Iterable[str]) -> None:
 
 
 def worker_size(threads_per_worker: object, memory_limit: object) -> WorkerSize:
-    """Read both as ``LocalCluster`` does. Raises ``TypeError`` and ``ValueError``."""
+    """Interpret the two options as ``LocalCluster`` does. Raises ``TypeError`` and ``ValueError``."""
     threads = _read_threads(threads_per_worker)
     if memory_limit == "auto":
         return WorkerSize(threads)
@@ -63,7 +63,7 @@ def _read_limit(given: object) -> float:
         try:
             limit = float(given)
         except ValueError:
-            # Dask reads a unit without a number, or an empty text, as one of that unit.
+            # Require a digit, since Dask would read "GB" as 1 GB, and an empty text as 1 byte.
             if any(map(str.isdigit, str(given))):
                 limit = parse_bytes(given)
     if not 0 <= limit < 1 << 62:

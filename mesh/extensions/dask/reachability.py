@@ -22,7 +22,7 @@ ANSWER_S = 10.0  # for a worker's probe
 class Reachability(SchedulerPlugin):
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
-        # By the hosts of both workers. One that has warned stays, so that it warns once.
+        # By the hosts of both workers. A check that has warned is kept, so that each pair causes one warning.
         self._checks: dict[tuple[str, str], asyncio.Task[None]] = {}
 
     async def start(self, scheduler: Scheduler) -> None:

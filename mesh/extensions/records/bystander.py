@@ -38,7 +38,10 @@ async def remember_successors(context: Context, store: Store) -> None:
 
 
 async def forget_successors(context: Context, store: Store, is_over: Callable[[], bool]) -> None:
-    """Remove each member from the list when it is met, until ``is_over()``. It then hands over what it has."""
+    """Remove each successor from the stored list when it comes online, since it then hands over its records.
+
+    Returns when the list is empty, or when ``is_over()`` is true.
+    """
     changed = asyncio.Event()
     unsubscribe = context.on_members(changed.set)
     try:

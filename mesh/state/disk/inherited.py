@@ -25,7 +25,7 @@ def renew_if_inherited(database: Path, draft: Path) -> None:
     if OPENERS.get(file_identity(database), os.getpid()) == os.getpid():
         return
     remove_mirrors(database.parent)  # they are derived from the database
-    # It comes last, so that the next try repeats all after a failure.
+    # ``database`` is replaced last, so that after a failure the next try copies all files again.
     for path in sorted(database.parent.glob("*.db"), key=lambda path: path == database):
         with path.open("rb") as source:
             files.write_atomically(path, iter(partial(source.read, 1 << 20), b""), draft=draft, create=create_private)

@@ -54,7 +54,8 @@ class _Connection(h11.Connection):
 
     def next_event(self) -> Any:
         if self.their_state not in (h11.IDLE, h11.SEND_BODY) and EMPTY_LINES.fullmatch(self.trailing_data[0]):
-            # This is no further request. For that, uvicorn would stop reading, and miss that the client has left.
+            # Empty lines are not a pipelined request. If uvicorn took them for one, it would stop reading, and miss
+            # that the client has left.
             return h11.NEED_DATA
         try:
             event = super().next_event()

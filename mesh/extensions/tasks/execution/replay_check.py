@@ -9,7 +9,8 @@ A task is held in seven cases:
 4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
 5. A retry reaches a critical section that has results, and another caller has had the lock. ``leases`` finds that.
 6. A new ``once`` has the function and the arguments of a completed one that was not called, whatever the code.
-7. A new ``once`` would follow an answer to other data than two replays in a row have shown, whatever the code.
+7. A new ``once`` would follow an answered question whose data have changed since the answer, whatever the code. The
+   change counts only if two replays in a row show the same new data.
 
 A child counts as a ``once``. After a difference the replay continues up to its first new work, so that two replays are
 enough for any number of calls.

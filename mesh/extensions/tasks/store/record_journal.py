@@ -385,7 +385,8 @@ class RecordJournal(TaskJournal):
                 if not write.is_decision:
                     write.finish(copies)
         else:
-            # Callers wait for the commit of an end, and the owner for that of a command. Most entries need none.
+            # Commit at once after a task's end, which callers await, or a command, which the owner awaits.
+            # Most other entries need no commit.
             if self.status.is_over or not self._is_owner or self._concerns_parent(former_head):
                 writer.commit(self.status.sealed_keep_ms)
             self._confirm(copies)
