@@ -18,7 +18,7 @@ from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.logs import backup, forks, own_log, revocation
 from mesh.state.replica.model.fork_proof import Proof
-from mesh.state.replica.replica import Replica
+from mesh.state.replica.replica import Comparison, Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
 from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import KIND_CHANGES, SignedFrame, parse
@@ -93,7 +93,7 @@ class Reception:
         replica = self._replicas.get(frame.stream)
         try:
             # A duplicate changes nothing, so its signature need not be verified.
-            is_repeat = frame in self.verifier or (replica is not None and replica.holds(frame))
+            is_repeat = frame in self.verifier or (replica is not None and replica.compare(frame) is Comparison.SAME)
         except StorageFault:
             is_repeat = False  # the replica checks again after the verification
         if is_repeat:

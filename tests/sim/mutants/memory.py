@@ -16,7 +16,7 @@ from mesh.state.replica.logs import own_log
 from mesh.state.replica.model import replay
 from mesh.state.replica.model import snapshot as snapshot_module
 from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.replica import Replica
+from mesh.state.replica.replica import Comparison, Replica
 from mesh.state.replica.writing.writer import LogWriter
 from tests.sim.mutants.mutant import mutant
 
@@ -36,7 +36,7 @@ def missing_dedup() -> Iterator[None]:
             return
         take(self, frame, peer)
 
-    with patch.object(Replica, "_take", again), patch.object(Replica, "holds", lambda self, frame: None):
+    with patch.object(Replica, "_take", again), patch.object(Replica, "compare", lambda self, frame: Comparison.ABSENT):
         yield
 
 
