@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.dask_cluster import Turn, start_machines
-from bench.start_release import RELEASE, ROOT
+from bench.release_tree import RELEASE, ROOT
 from gossamer.bench.table import Line, show
 from tests.lan.lan import Lan
 
