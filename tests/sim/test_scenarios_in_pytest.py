@@ -136,3 +136,13 @@ def test_time_cannot_be_let_pass_where_it_is_awaited() -> None:
 
     with pytest.raises(RuntimeError, match=r"await asyncio\.sleep\(seconds\)"):
         scenario(waits)(0)
+
+
+@scenario(seeds=[0])
+def test_waits_a_second(world: World[Toy]) -> None:
+    world.run_for(1)
+    assert world.now >= 1
+
+
+def test_a_scenario_that_is_a_test_can_still_be_run_with_a_seed() -> None:
+    assert test_waits_a_second.run(7).error is None
