@@ -77,8 +77,8 @@ nav:
       - Changelog: changelog.md
   - Tutorials:
       - Quick start: tutorials/quick-start.md
-      - A cluster on a LAN: tutorials/lan-cluster.md
-      - The simulator: tutorials/simulator.md
+      - A Dask cluster on a LAN: tutorials/lan-cluster.md
+      - Testing with the simulator: tutorials/simulator.md
       - PostgreSQL and Redis in the simulator: tutorials/simulator-servers.md
       - A task that survives its node: tutorials/first-task.md
   - Guides:
@@ -106,7 +106,7 @@ nav:
       - Your app:
           - Clients: guides/clients.md
           - Embedding in an app: guides/embedding.md
-          - Web apps: guides/web-apps.md
+          - Tasks in a web app: guides/web-apps.md
           - Tables in a web app: guides/web-tables.md
           - Events, hooks and logs: guides/events-and-logs.md
           - Type checking: guides/type-checking.md
