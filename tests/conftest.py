@@ -162,6 +162,7 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("crdt.tables.index.REUSED_ROWS", range(4, 250_000))
     monkeypatch.setattr("crdt.tables.index.WRITTEN_MAX", 6)
     monkeypatch.setattr("crdt.tables.ids_view.FIRST_IDS", 2)
+    monkeypatch.setattr("crdt.tables.ids_view.IDS_PER_LOOKUP", 2)
     monkeypatch.setattr("crdt.tables.lookup.FIRST_ROWS", 2)
     monkeypatch.setattr("crdt.tables.mirror_table.ROWS_TOGETHER", 3)
 

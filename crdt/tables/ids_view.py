@@ -1,16 +1,16 @@
 """The result of ``Table.keys`` for all but tiny tables: the ids at one moment, which are copied only if need be.
 
-A write does not change the rows of an index, but only notes its id. So a view can ask these rows, until the index is
-about to update them and calls ``detach``. Most views are gone by then.
+Until the table changes, a view asks the rows of its index. The first write makes the index call ``detach``, when those
+rows are still the old ones. Most views are gone by then.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, KeysView
+from collections.abc import Callable, Iterable, Iterator, KeysView
 from contextlib import suppress
 from itertools import islice
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from crdt.tables.mirror import Mirror
 from crdt.tables.mirror_database import Failure
@@ -19,71 +19,85 @@ from crdt.tables.mirror_table import MirrorTable
 T = TypeVar("T")
 
 FIRST_IDS = 64  # a loop that ends within these reads no further ones
+IDS_PER_LOOKUP = 8  # copying this many takes about as long as one lookup in SQLite
+
+
+class _Source(NamedTuple):
+    """Where the ids of an unchanged table are. ``table`` is None in a forked child, which must not read that file."""
+
+    mirror: Mirror[Any]
+    table: MirrorTable | None
+    scan: Callable[[], Iterable[str]]  # reads all records instead
 
 
 class IdsView(KeysView[str]):
-    """Behaves like the keys of a dict. ``query`` returns the present ids, in case the rows are damaged or lost."""
+    """Behaves like the keys of a dict."""
 
     _is_value = True  # any thread may use it, also after the node has stopped
 
-    def __init__(self, mirror: Mirror[Any], table: MirrorTable, query: Callable[[], list[str]]) -> None:
-        self._mirror = mirror
-        self._table: MirrorTable | None = table
-        self._query: Callable[[], list[str]] = query
-        self._copy: dict[str, None] | None = None
+    def __init__(self, mirror: Mirror[Any], table: MirrorTable, scan: Callable[[], Iterable[str]]) -> None:
+        self._source: _Source | None = _Source(mirror, table, scan)  # None once ``_copy`` has the ids
+        self._copy: dict[str, None] = {}
+        self._lookups_left = table.summary.valid // IDS_PER_LOOKUP  # after these, a copy is cheaper
 
-    def detach(self, can_read: bool = True) -> None:
-        """Stop using the rows, and copy their ids if possible. The caller holds the mirror's lock."""
-        table = self._table
-        self._table = None
-        if table is not None and can_read:
-            with suppress(Failure, UnicodeDecodeError):
-                self._keep(dict.fromkeys(table.ids([])))
+    def forget_rows(self) -> None:
+        """Read the records from now on, since the rows cannot be trusted. The caller holds the mirror's lock."""
+        if self._source is not None:
+            self._source = self._source._replace(table=None)
 
-    def _keep(self, copy: dict[str, None]) -> None:
-        self._copy = copy
-        self._query = list  # which frees the document
-
-    def _all(self) -> dict[str, None]:
-        with self._mirror.lock:
-            self.detach()
-            if self._copy is None:
-                self._keep(dict.fromkeys(self._query()))
-        assert self._copy is not None
+    def detach(self) -> dict[str, None]:
+        """Return the ids, which it copies at the first call."""
+        source = self._source
+        if source is not None:
+            with source.mirror.lock:
+                if self._source is not None:  # another thread may have been quicker
+                    self._copy = self._ask(lambda table: dict.fromkeys(table.ids([]))) or dict.fromkeys(source.scan())
+                    self._source = None
         return self._copy
 
-    def _ask(self, of_rows: Callable[[MirrorTable], T], of_copy: Callable[[dict[str, None]], T]) -> T:
-        with self._mirror.lock, suppress(Failure, UnicodeError):  # SQLite cannot take a lone surrogate either
-            if self._table is not None:
-                return of_rows(self._table)
-        return of_copy(self._all())
+    def _ask(self, question: Callable[[MirrorTable], T]) -> T | None:
+        """Return the answer of the rows, or None if they are gone or cannot give it."""
+        source = self._source
+        if source is not None:
+            with source.mirror.lock, suppress(Failure, UnicodeError):  # SQLite takes no lone surrogate
+                table = None if self._source is None else self._source.table
+                if table is not None:
+                    return question(table)
+        return None
 
     def __contains__(self, id: object) -> bool:
-        if type(id) is not str:
-            return id in self._all()  # it may equal a text, or be unhashable
-        return self._ask(lambda table: table.has_row(id), lambda copy: id in copy)
+        if self._source is None:
+            return id in self._copy
+        self._lookups_left -= 1
+        # Another object may equal a text, or be unhashable.
+        found = self._ask(lambda table: table.has_row(id)) if type(id) is str and self._lookups_left >= 0 else None
+        return id in self.detach() if found is None else found
 
     def __len__(self) -> int:
-        return self._ask(lambda table: table.summary.valid, len)
+        return self._ask(lambda table: table.summary.valid) or len(self.detach())
 
     def __iter__(self) -> Iterator[str]:
-        yield from self._ask(lambda table: [*table.ids([], limit=FIRST_IDS)], lambda copy: [*islice(copy, FIRST_IDS)])
-        yield from islice(self._all(), FIRST_IDS, None)
+        first = self._ask(lambda table: [*table.ids([], limit=FIRST_IDS)])
+        return iter(self.detach()) if first is None else self._continued(first)
+
+    def _continued(self, first: list[str]) -> Iterator[str]:
+        yield from first
+        yield from islice(self.detach(), len(first), None)
 
     def __reversed__(self) -> Iterator[str]:
-        return reversed(self._all())
+        return reversed(self.detach())
 
     def __repr__(self) -> str:
-        return repr(self._all().keys())
+        return repr(self.detach().keys())
 
     @property
     def mapping(self) -> MappingProxyType[str, None]:
-        return MappingProxyType(self._all())
+        return MappingProxyType(self.detach())
 
 
 def _like_a_dicts(name: str) -> Callable[[IdsView, object], Any]:
     def operator(view: IdsView, other: object) -> Any:
-        return getattr(view._all().keys(), name)(other._all().keys() if isinstance(other, IdsView) else other)
+        return getattr(view.detach().keys(), name)(other.detach().keys() if isinstance(other, IdsView) else other)
 
     return operator
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Collection, Iterator, KeysView, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice, repeat
 from operator import is_
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -41,7 +41,7 @@ from crdt.tables.index_backlog import Backlog, Positions
 from crdt.tables.mirror import Mirror
 from crdt.tables.model import Model, PlainModel
 from crdt.tables.query import ALL, Query
-from crdt.tables.reading import ABSENT, maps_of
+from crdt.tables.reading import ABSENT, ids_in, maps_of
 from crdt.tables.unfit import UnfitLog
 from crdt.types.map import MapStore
 
@@ -85,7 +85,8 @@ class Records(NamedTuple):
 class Index:
     """The index of the table at ``key``. Queries raise ``InvalidValue``, and the errors of reading a block.
 
-    The rows change only under ``mirror.lock``. A write only adds to the backlog, and does not wait for that lock.
+    The rows change only under ``mirror.lock``. A write only adds to the backlog. It waits for that lock only to
+    copy the ids for a result of ``ids`` that is still in use.
     """
 
     def __init__(self, mirror: Mirror[Index], key: str, model: PlainModel) -> None:
@@ -104,7 +105,7 @@ class Index:
         # with all records stale, and a resumed one with those that differ from its notes.
         self.table: MirrorTable | None = None  # made at the first use. Only this class assigns it
         self._backlog = Backlog()
-        self._views: WeakValueDictionary[int, IdsView] = WeakValueDictionary()  # they read the rows as they are now
+        self._views: WeakValueDictionary[int, IdsView] = WeakValueDictionary()  # no write has followed them
 
         # What the notes in the file say. The rows match ``_saved_blocks``, except for the note "stale" and the ids in
         # ``_written``. So each change of a row must add its id there, or set ``_written`` to None. If either attribute
@@ -127,6 +128,7 @@ class Index:
         if id is not None:
             self.invalidate_all((id,))
             return
+        self._detach_views()
         self._backlog.forget_loaded()
         if self.table is not None:
             self._backlog.add_all()
@@ -135,6 +137,7 @@ class Index:
                 self.on_behind()
 
     def invalidate_all(self, ids: Sequence[str]) -> None:
+        self._detach_views()
         self._backlog.take_loaded(ids)
         if self.table is None:
             return
@@ -159,6 +162,7 @@ class Index:
     def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
         """Note what differs in ``doc``, which has replaced the document ``former``."""
         with self.mirror.lock:
+            self._detach_views()
             self._backlog.forget_loaded()
             if self.table is not None:
                 self._note_differences(doc, _blocks(former, self.key), _ids_in_memory(former, self.key))
@@ -379,17 +383,25 @@ class Index:
             if table.summary.valid <= FIRST_IDS:
                 return dict.fromkeys(self._lookup(doc, table, ALL).ids()).keys()
             self._report_mixed_times(table)
-            view = IdsView(self.mirror, table, lambda: self.select(doc, ALL))
+            view = IdsView(self.mirror, table, partial(self._scan_ids, doc))
             self._views[id(view)] = view
             return view
 
         return self._answer(doc, view_of)
 
-    def _detach_views(self, can_read: bool = True) -> None:
-        while self._views:
-            with suppress(KeyError):  # another thread has dropped the last one
-                _, view = self._views.popitem()
-                view.detach(can_read)
+    def _scan_ids(self, doc: DocumentWriter) -> Iterator[str]:
+        """Yield the ids of the valid records, without the help of the rows."""
+        ids = ids_in(doc, self.key)
+        while part := [*islice(ids, FILLED_RECORDS)]:
+            records, _ = self._convert(part, plain_records(doc, self.key, part))
+            yield from records.ids
+
+    def _detach_views(self) -> None:
+        if self._views:
+            with self.mirror.lock:
+                for view in [*self._views.values()]:
+                    view.detach()
+                self._views.clear()
 
     def count(self, doc: DocumentWriter, query: Query) -> int:
         if not query.conditions:
@@ -485,9 +497,14 @@ class Index:
 
     # -- saving --------------------------------------------------------------------------------------------------------
 
-    def forget(self, can_read: bool = True) -> None:
-        """Begin again at the next use, since the database is being closed. In a forked child, it cannot be read."""
-        self._detach_views(can_read)
+    def forget(self, is_intact: bool = True) -> None:
+        """Begin again at the next use, since the database is being closed. A failure may have undone some rows."""
+        for view in () if is_intact else self._views.values():
+            view.forget_rows()
+        if self.mirror.is_forked:
+            self._views.clear()  # a forked child cannot write, so its views can wait until they are used
+        with suppress(Exception):  # the document is damaged too, so each view raises that when it is used
+            self._detach_views()
         self.table = None
         self._definition = b""
         self._saved_blocks = None

@@ -30,7 +30,7 @@ class MirroredIndex(Protocol):
     def table(self) -> MirrorTable | None:
         """Its rows, if it has any in the present database."""
 
-    def forget(self, can_read: bool) -> None:
+    def forget(self, is_intact: bool) -> None:
         """Give up its rows, since the database is being closed."""
 
     def has_unsaved(self, doc: DocumentWriter) -> bool:
@@ -50,6 +50,7 @@ class Mirror(Generic[IndexT]):
         self.indexes: dict[str, IndexT] = {}  # by the name of their table in the database
         self.lock = host.new_lock()  # a program may query on one of its threads while the node works on an index
         self.is_syncing = False  # ``sync`` is queued or running, so work that can wait should not write
+        self.is_forked = False  # this process is a forked child of the node
         self._file_lock = host.new_lock()  # held while ``sync`` has a connection of its own
         self._database: MirrorDatabase | None = None
         self._on_failure: Callable[[Exception], None] | None = None  # called if its file fails; None while in memory
@@ -90,14 +91,17 @@ class Mirror(Generic[IndexT]):
                 on_failure(failure)
                 return work()
 
-    def close(self) -> None:
-        """Close the database, without saving. A further query builds its index again in memory."""
+    def close(self, *, is_intact: bool = False) -> None:
+        """Close the database, without saving. A further query builds its index again in memory.
+
+        ``is_intact`` says that no failure is the reason, so that its rows can be read a last time.
+        """
         with self.lock:
             database = self._database
             self._database = None
             self._on_failure = None
             for index in self.indexes.values():
-                index.forget(can_read=database is not None)
+                index.forget(is_intact)
             if database is not None:
                 with self._file_lock:
                     database.close()
@@ -166,6 +170,7 @@ class Mirror(Generic[IndexT]):
         self.lock = host.new_lock()  # a thread of the parent may have held them
         self._file_lock = host.new_lock()
         self.is_syncing = False
+        self.is_forked = True
         if self.is_in_file:
             self._database = None
             self.close()

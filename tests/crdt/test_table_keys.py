@@ -1,6 +1,7 @@
 """``Table.keys`` behaves like the keys of a dict that was copied at the call, but copies only if it has to."""
 
 import operator
+import os
 from dataclasses import dataclass, make_dataclass
 from random import Random
 
@@ -13,6 +14,7 @@ from gossamer.crdt import Document
 from tests.crdt.models import send
 
 IDS = [*map(str, range(20)), "ä", "a\0b", ""]
+ACTIONS = ["keys", "keys", "loop", "put", "delete", "damage", "index", "models", "close", "fail", "join"]
 OPERATORS = [
     operator.eq,
     operator.ne,
@@ -66,7 +68,7 @@ def test_keys_and_iterators_keep_the_ids_of_their_moment(seed):
     loops = []
     for _ in range(60):
         id = rng.choice(IDS)
-        match rng.choice(["keys", "keys", "loop", "put", "delete", "damage", "index", "models", "close", "join"]):
+        match rng.choice(ACTIONS):
             case "keys":
                 views.append((items.keys(), dict.fromkeys(sorted(valid)).keys()))
             case "loop":
@@ -86,6 +88,9 @@ def test_keys_and_iterators_keep_the_ids_of_their_moment(seed):
                 for _ in range(MODELS_MAX):
                     len(doc.table("items", make_dataclass("Item", [("units", int)])))
             case "close" if mirror_of(doc):
+                mirror_of(doc).close(is_intact=True)
+            case "fail" if mirror_of(doc):  # as on a full disk, SQLite undoes what was not committed
+                mirror_of(doc).database.connection.rollback()
                 mirror_of(doc).close()
             case "join":
                 peer = Document(f"peer-{rng.random()}")
@@ -116,3 +121,35 @@ def test_a_look_at_the_keys_of_a_node_reads_few_ids_and_outlasts_the_node(monkey
         kept = items.keys()
         items.clear()
     assert len([*kept]) == 505
+
+
+def test_many_lookups_in_one_result_end_up_in_a_copy(monkeypatch):
+    asked = []
+    has_row = MirrorTable.has_row
+    monkeypatch.setattr(MirrorTable, "has_row", lambda table, id: asked.append(id) or has_row(table, id))
+    items = Document("a").table("items", Item)
+    items.update({f"{number}": Item(number) for number in range(800)})
+    keys = items.keys()
+    assert sum(f"{number}" in keys for number in range(5000)) == 800
+    assert 0 < len(asked) <= 100
+
+
+@pytest.mark.posix
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork")
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_forked_child_sees_the_keys_of_their_moment(tmp_path, is_written):
+    ids = [f"{number:04}" for number in range(2000)]
+    with Node(data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
+        node.table("items", Item).update(dict.fromkeys(ids, Item(0)))
+    with Node(data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
+        items = node.table("items", Item)
+        keys = items.keys()
+        if is_written:
+            items["new"] = Item(1)
+            del items["0001"]
+        if (child := os.fork()) == 0:
+            try:
+                os._exit("new" in keys or [*keys] != ids)
+            finally:
+                os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0

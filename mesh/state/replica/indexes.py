@@ -320,7 +320,7 @@ class Indexes:
         if self._mirror is not None and self._mirror.is_in_file:
             if not self._state.doc.is_in_transaction:
                 self._mirror.save(self._state.doc)
-            self._mirror.close()
+            self._mirror.close(is_intact=True)
 
     def remove(self) -> None:
         """Delete the indexes of a space that was dropped or closed."""
@@ -328,7 +328,7 @@ class Indexes:
         if self._statements is not None:
             self._statements.models.close(saves=False)
         if self._mirror is not None:
-            self._mirror.close()
+            self._mirror.close(is_intact=True)
         if self._files is not None:
             self._files.remove_all()
 
