@@ -123,3 +123,8 @@ def test_each_call_is_answered_or_refused_while_the_thread_closes(thread: LoopTh
         have_begun.wait(WAIT_S)
         thread.close()
         assert sum(caller.result(WAIT_S) for caller in callers) == len(made)
+
+
+def test_a_stop_iteration_cannot_end_a_loop_of_the_caller(thread: LoopThread) -> None:
+    with pytest.raises(RuntimeError, match="StopIteration"):
+        [*map(thread.run_plain, [iter(()).__next__])]
