@@ -81,7 +81,7 @@ def loop_bound_classes() -> list[type]:
 def blocking_members(cls: type) -> dict[str, Any]:
     """The members of ``cls`` that its proxy has."""
     own_life = {"__enter__", "__exit__", "__aenter__", "__aexit__", "blocking", "running"} if cls in ROOTS else set()
-    added = vars(cls._proxy_base) if hasattr(cls, "_proxy_base") else {}
+    added = dict(vars(cls._proxy_base)) if hasattr(cls, "_proxy_base") else {}
     found = members(cls) | {name: each for name, each in added.items() if name in members(cls._proxy_base)}
     return {name: each for name, each in found.items() if name not in LEFT_OUT | own_life}
 

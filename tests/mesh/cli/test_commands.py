@@ -373,7 +373,8 @@ def test_help_lists_each_option_once_by_topic_with_the_main_ones_first(name: str
     sections = flags_by_heading(command)
     assert next(iter(sections.items())) == ("Main options", ["--data", "--secret-file", "--join", "--pair"])
     assert sections["Restoring a backup"] == ["--restore", "--member", "--identity"]
-    assert sections["Other options"] == ["--chaos", "-h"], "a new option needs a section"
+    others = [flag for flag in sections["Other options"] if flag not in ("-h", "--help")]  # click caches either name
+    assert others == ["--chaos"], "a new option needs a section"
     declared = [option.opts[0] for option in command.params if isinstance(option, click.Option)]
     listed = [flag for flags in sections.values() for flag in flags]
     assert sorted(listed) == sorted([*declared, "-h"])
