@@ -1,7 +1,8 @@
 """The result of ``Table.keys`` for all but tiny tables: the ids at one moment, which are copied only if need be.
 
 Until the table changes, a view asks the rows of its index. The first write makes the index call ``detach``, when those
-rows are still the old ones. Most views are gone by then.
+rows are still the old ones. Most views are gone by then. A node detaches them all before a fork, since the child
+could use neither the parent's files nor its locks.
 """
 
 from __future__ import annotations
@@ -9,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, KeysView
 from contextlib import suppress
 from itertools import islice
+from operator import length_hint
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
+from weakref import WeakValueDictionary
 
 from crdt.tables.mirror import Mirror
 from crdt.tables.mirror_database import Failure
@@ -23,7 +26,7 @@ IDS_PER_LOOKUP = 8  # copying this many takes about as long as one lookup in SQL
 
 
 class _Source(NamedTuple):
-    """Where the ids of an unchanged table are. ``table`` is None in a forked child, which must not read that file."""
+    """Where the ids of an unchanged table are. ``table`` is None if its rows cannot be trusted."""
 
     mirror: Mirror[Any]
     table: MirrorTable | None
@@ -38,6 +41,7 @@ class IdsView(KeysView[str]):
     def __init__(self, mirror: Mirror[Any], table: MirrorTable, scan: Callable[[], Iterable[str]]) -> None:
         self._source: _Source | None = _Source(mirror, table, scan)  # None once ``_copy`` has the ids
         self._copy: dict[str, None] = {}
+        _ATTACHED[id(self)] = self
         self._lookups_left = table.summary.valid // IDS_PER_LOOKUP  # after these, a copy is cheaper
 
     def forget_rows(self) -> None:
@@ -78,14 +82,13 @@ class IdsView(KeysView[str]):
 
     def __iter__(self) -> Iterator[str]:
         first = self._ask(lambda table: [*table.ids([], limit=FIRST_IDS)])
-        return iter(self.detach()) if first is None else self._continued(first)
-
-    def _continued(self, first: list[str]) -> Iterator[str]:
-        yield from first
-        yield from islice(self.detach(), len(first), None)
+        return iter(self.detach()) if first is None else _Iterator(self, first)
 
     def __reversed__(self) -> Iterator[str]:
         return reversed(self.detach())
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle or copy the keys of a table: use list(table)")
 
     def __repr__(self) -> str:
         return repr(self.detach().keys())
@@ -93,6 +96,38 @@ class IdsView(KeysView[str]):
     @property
     def mapping(self) -> MappingProxyType[str, None]:
         return MappingProxyType(self.detach())
+
+
+class _Iterator(Iterator[str]):
+    """Begins with the ids ``first``. Like that of a dict and unlike a generator, threads can share and copy it."""
+
+    def __init__(self, view: IdsView, first: list[str]) -> None:
+        self._view = view
+        self._ids = first
+        self._count = len(view)
+        self._positions = iter(range(self._count))
+
+    def __next__(self) -> str:
+        at = next(self._positions)
+        if at >= len(self._ids):
+            self._ids = [*self._view.detach()]
+        return self._ids[at]
+
+    def __length_hint__(self) -> int:
+        return length_hint(self._positions)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return iter, ([*islice(self._view.detach(), self._count - self.__length_hint__(), None)],)
+
+
+_ATTACHED: WeakValueDictionary[int, IdsView] = WeakValueDictionary()
+
+
+def detach_all() -> None:
+    """Let each view copy its ids, before a fork."""
+    while _ATTACHED:
+        with suppress(Exception):  # another thread has dropped the last one, or the view raises again when it is used
+            _ATTACHED.popitem()[1].detach()
 
 
 def _like_a_dicts(name: str) -> Callable[[IdsView, object], Any]:

@@ -502,7 +502,7 @@ class Index:
         for view in () if is_intact else self._views.values():
             view.forget_rows()
         if self.mirror.is_forked:
-            self._views.clear()  # a forked child cannot write, so its views can wait until they are used
+            self._views.clear()  # made during the fork. The child cannot write, so they can wait until they are used
         with suppress(Exception):  # the document is damaged too, so each view raises that when it is used
             self._detach_views()
         self.table = None

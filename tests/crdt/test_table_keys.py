@@ -1,7 +1,10 @@
 """``Table.keys`` behaves like the keys of a dict that was copied at the call, but copies only if it has to."""
 
+import copy
 import operator
 import os
+import pickle
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, make_dataclass
 from random import Random
 
@@ -153,3 +156,31 @@ def test_a_forked_child_sees_the_keys_of_their_moment(tmp_path, is_written):
             finally:
                 os._exit(2)
         assert os.waitpid(child, 0)[1] == 0
+
+
+def test_threads_share_an_iterator_and_a_copy_continues_at_its_place():
+    items = Document("a").table("items", Item)
+    ids = [f"{number:04}" for number in range(3000)]
+    items.update(dict.fromkeys(ids, Item(0)))
+    loop = iter(items)
+    next(loop)
+    assert operator.length_hint(loop) == 2999
+    assert [*copy.copy(loop)] == [*pickle.loads(pickle.dumps(loop))] == ids[1:]
+    shared = iter(items)
+    with ThreadPoolExecutor(4) as pool:
+        assert sorted(id for part in pool.map(list, [shared] * 4) for id in part) == ids
+
+
+@pytest.mark.posix
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork")
+def test_a_forked_child_needs_no_lock_of_its_parent_for_the_keys():
+    doc = Document("a")
+    doc.table("items", Item).update({f"{number}": Item(0) for number in range(100)})
+    keys = doc.table("items", Item).keys()
+    if (child := os.fork()) == 0:
+        try:
+            mirror_of(doc).lock = None
+            os._exit(len([*keys]) != 100)
+        finally:
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0

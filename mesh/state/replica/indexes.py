@@ -6,6 +6,7 @@ A small table needs neither: a query brings its index up to date in a few millis
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -26,6 +27,7 @@ from mesh.state.disk.volume import VolumeFull, directory_of, disk_space
 from mesh.state.replica.model.state import SpaceState
 from mesh.state.replica.writing.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
+from mesh.transport.system import at_fork
 
 if TYPE_CHECKING:
     from crdt.tables.index import Index
@@ -39,6 +41,14 @@ CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of a ch
 CACHE_SHARE = 4  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
 
 host.provide(log.warning, threading.RLock)
+
+
+def _copy_keys_for_child() -> None:
+    if (views := sys.modules.get("crdt.tables.ids_view")) is not None:  # else no table has returned its keys
+        views.detach_all()
+
+
+at_fork(lambda: None, before=_copy_keys_for_child)
 
 
 class Indexes:
