@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import ContextVar
 from typing import Any
 
 from mesh.base.errors import AnotherLoop, AnotherThread
@@ -21,6 +22,15 @@ def check_home(env: Env, what: str) -> None:
             raise Forked
         case where:
             raise AnotherLoop(what, is_closed=where == "closed loop")
+
+
+# Set while the loop serves only the calls of one thread. These run in no task, but belong together like those of one.
+RESERVATION: ContextVar[object] = ContextVar("reservation", default=None)
+
+
+def running_caller() -> object:
+    """Return what identifies the code that runs now: its task, or the reservation of a thread, or else None."""
+    return running_task() or RESERVATION.get()
 
 
 def running_task() -> asyncio.Task[Any] | None:

@@ -22,6 +22,7 @@ from typing import Any
 from crdt import Document
 from mesh.base.callbacks import log
 from mesh.base.errors import Closed
+from mesh.base.own_loop import RESERVATION
 from mesh.transport.system import result_of
 from mesh.transport.system_env import LoopThread
 
@@ -224,5 +225,9 @@ def run_reserved(thread: LoopThread, function: Callable[[], Any]) -> Any:
 
 
 def _serve(calls: Calls) -> None:
-    for function, result in iter(calls.get, None):
-        serve_call(function, result)
+    reservation = RESERVATION.set(calls)
+    try:
+        for function, result in iter(calls.get, None):
+            serve_call(function, result)
+    finally:
+        RESERVATION.reset(reservation)

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
 from gossamer import Misuse, Node
+from mesh.core import blocking
 from mesh.transport.system_env import LoopThread
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
@@ -128,3 +130,18 @@ def test_each_call_is_answered_or_refused_while_the_thread_closes(thread: LoopTh
 def test_a_stop_iteration_cannot_end_a_loop_of_the_caller(thread: LoopThread) -> None:
     with pytest.raises(RuntimeError, match="StopIteration"):
         [*map(thread.run_plain, [iter(()).__next__])]
+
+
+def test_a_write_joins_no_transaction_whose_end_was_interrupted(tmp_path: Path, monkeypatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with Node(data=tmp_path, **LOCAL) as node:
+        notes = node.table("notes", Note)
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt), node.space().transaction():
+            notes["inside"] = Note("tea")
+            patch.setattr(blocking, "run_reserved", interrupt)  # so that the loop never learns of the end
+        notes["after"] = Note("cake")
+        node.space().flush()
+    with Node(data=tmp_path, **LOCAL) as node:
+        assert [*node.table("notes", Note)] == ["after"]

@@ -25,7 +25,7 @@ from mesh.base.errors import (
     TransactionSpansAwait,
     read_only_clone,
 )
-from mesh.base.own_loop import check_home, running_task
+from mesh.base.own_loop import check_home, running_caller
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.base.services import Services
@@ -101,7 +101,7 @@ class LogWriter:
         self.is_suspended = False  # the program has closed the space, which this node still holds
         self._over: SpaceDropped | Closed | None = None  # the error for any use after ``end``
         self.open_transaction: object | None = None
-        self.aborted: set[object] = set()  # tasks that are still inside the block of an aborted transaction
+        self.aborted: set[object] = set()  # callers that are still inside the block of an aborted transaction
 
     @property
     def own(self) -> Log:
@@ -144,7 +144,7 @@ class LogWriter:
         journal = self._services.journal
         if self._services.env.elsewhere():
             self.check_home()
-        if self.aborted and running_task() in self.aborted:
+        if self.aborted and running_caller() in self.aborted:
             raise TransactionSpansAwait(self._state.title)
         if self.is_suspended and not self._admission.is_collecting:
             raise closed(self._state.title)
