@@ -6,11 +6,13 @@ import sys
 
 import pytest
 
-from tests.lan.lan import lan_of
+from tests.lan.lan import ROOT, lan_of
 from tests.mesh.extensions.dask.lab import Lab, change_address, processes_on
 
 pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.lan, pytest.mark.timeout(600)]
 
+# The previous release gets the packages on our path, but not the checkout.
+PACKAGES = os.pathsep.join(path for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path != str(ROOT))
 VERSIONS = "import sys, distributed; print(sys.version_info[:2], distributed.__version__)"
 SIZES = "{w.name[:2]: [w.nthreads, w.memory_limit, w.resources] for w in cluster.scheduler.workers.values()}"
 
@@ -29,7 +31,7 @@ def lab(previous_python, tmp_path):
 
 def test_an_old_machine_has_the_same_workers_and_follows_its_caller_but_takes_no_option(lab, previous_python):
     cores = min(2, len(os.sched_getaffinity(0)))
-    old = lab.machine(lab.first, cores=cores, python=previous_python, PYTHONPATH="")
+    old = lab.machine(lab.first, cores=cores, python=previous_python, PYTHONPATH=PACKAGES)
     lab.machine(lab.spare, cores=cores)
     secret_file = str(lab.lan.secret_file)
 
@@ -50,5 +52,5 @@ def test_an_old_machine_has_the_same_workers_and_follows_its_caller_but_takes_no
 
 def test_an_old_caller_gets_the_budget_of_a_new_machine(lab, previous_python):
     lab.machine(lab.spare, *lab.secret, "--set", "dask.memory_bytes_max=1GiB", "--set", "dask.resources=GPU=1")
-    ann = lab.caller("ann", {"python": previous_python, "PYTHONPATH": ""}, secret_file=str(lab.lan.secret_file))
+    ann = lab.caller("ann", {"python": previous_python, "PYTHONPATH": PACKAGES}, secret_file=str(lab.lan.secret_file))
     assert ann.evaluate(SIZES) == {"h2": [1, 1 << 30, {"GPU": 1}]}
