@@ -199,10 +199,8 @@ def are_rows(shape: Shape, plains: Sequence[Value]) -> bool:
         return False
     if _count_alike(plains) < len(plains):
         return False
-    done = 0
-    while done < len(plains) and (count := _count_fitting(_rows(plains[done : done + RECORDS_MAX]))):
-        done += count
-    return done == len(plains)
+    parts = (_rows(plains[at : at + RECORDS_MAX]) for at in range(0, len(plains), RECORDS_MAX))
+    return all(sizes and max(sizes) <= CREATED_BYTES_MAX for sizes in map(_sizes, parts))
 
 
 def create_rows(
@@ -226,7 +224,7 @@ def create_rows(
         return 0
     fields = tuple(plains[0])
     rows = _rows(plains[: _count_alike(plains[: len(ids)])])
-    count = _count_fitting(rows)
+    count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
     if count and doc.may_pack:
         page_if_large(doc, key, count)
         packed = PackedCreations(key, fields, lists, ids[:count], rows[:count])
@@ -278,16 +276,18 @@ def _rows(plains: Sequence[Value]) -> list[tuple[Value, ...]]:
     return [*map(tuple, map(dict.values, plains))]
 
 
-def _count_fitting(rows: list[tuple[Value, ...]]) -> int:
-    """Return how many of the first rows fit a change, or 0 if any has an invalid value."""
+def _sizes(rows: list[tuple[Value, ...]]) -> list[int]:
+    """Return the size of each encoded row, or nothing if one has an invalid value.
+
+    If all fit one change, their own sizes do not matter, and it returns the mean for each.
+    """
     try:
         if not are_plain([*chain.from_iterable(rows)]):
-            return 0
-        if len(_encode(rows)) <= CREATED_BYTES_MAX:
-            return len(rows)
-        return bisect_right([*accumulate(map(len, map(_encode, rows)))], CREATED_BYTES_MAX)
+            return []
+        total = len(_encode(rows))
+        return [total // len(rows)] * len(rows) if total <= CREATED_BYTES_MAX else [*map(len, map(_encode, rows))]
     except (OverflowError, UnicodeError):
-        return 0
+        return []
 
 
 def _unused(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
