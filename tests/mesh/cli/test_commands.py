@@ -373,11 +373,12 @@ def test_help_lists_each_option_once_by_topic_with_the_main_ones_first(name: str
     sections = flags_by_heading(command)
     assert next(iter(sections.items())) == ("Main options", ["--data", "--secret-file", "--join", "--pair"])
     assert sections["Restoring a backup"] == ["--restore", "--member", "--identity"]
-    others = [flag for flag in sections["Other options"] if flag not in ("-h", "--help")]  # click caches either name
-    assert others == ["--chaos"], "a new option needs a section"
+    # click keeps the help option of a command's first run, and that lacks "-h" if a test has bypassed the root.
+    assert sections["Other options"].pop() in ("-h", "--help")
+    assert sections["Other options"] == ["--chaos"], "a new option needs a section"
     declared = [option.opts[0] for option in command.params if isinstance(option, click.Option)]
     listed = [flag for flags in sections.values() for flag in flags]
-    assert sorted(listed) == sorted([*declared, "-h"])
+    assert sorted(listed) == sorted(declared)
 
 
 def test_a_plugin_names_its_own_section_of_the_help() -> None:
