@@ -115,7 +115,7 @@ def output_of(program, source):
 
 def test_the_three_uses_of_the_readme_run(core, tmp_path):
     _, *uses = readme_without_dask()
-    uses = uses[: next(at for at, (_, text) in enumerate(uses) if "TaskContext" in text)]
+    uses = [(kind, text) for kind, text in uses if "press.py" not in text]  # agents are an extension
     with contextlib.ExitStack() as cleanup:
         reader = Reader(tmp_path, cleanup)
         reader.variables["PYTHONPATH"] = str(core)
