@@ -32,7 +32,7 @@ class _Check(Struct):
     boot: bytes  # of the first process; only a prefix if it comes from the member's record
     link: EstablishedLink | None
     timer: Timer
-    waiting: list[Callable[[bool], None]] = field(default_factory=list)
+    waiting: list[tuple[Proven, Callable[[bool], None]]] = field(default_factory=list)  # the first has caused it
 
 
 class SecondProcesses:
@@ -66,7 +66,7 @@ class SecondProcesses:
             done(False)
             return
         check = self._checks.get(peer) or self._probe(peer, boot)
-        check.waiting.append(done)
+        check.waiting.append((proven, done))
 
     def _boot_of(self, peer: NodeId) -> bytes:
         """Return what is known of the boot of the process that runs as ``peer``. It is empty if none can be asked."""
@@ -89,9 +89,11 @@ class SecondProcesses:
     def _end(self, peer: NodeId, *, is_in_use: bool) -> None:
         check = self._checks.pop(peer)
         check.timer.cancel()
-        for done in check.waiting:
+        for at, (proven, done) in enumerate(check.waiting):
+            # A later handshake needs a probe of its own: the process that has answered may have restarted since.
+            decide = partial(self.check, proven, done) if is_in_use and at > 0 else partial(done, is_in_use)
             # The caller may be in the middle of changing links or members.
-            self._env.call_at(self._env.mono(), partial(done, is_in_use))
+            self._env.call_at(self._env.mono(), decide)
 
     def on_ack(self, peer: NodeId, number: int) -> None:
         check = self._checks.get(peer)
