@@ -41,7 +41,8 @@ from mesh.transport.identity import NodeId
 QUEUE_MAX = 4 * WINDOW_MESSAGES  # messages of one sender that wait for the handler; a correct sender stays below it
 BYTES_MAX = 32 << 20  # size of the waiting messages of all senders; one sender may use half
 BYTES_LEAST = 512 << 10  # the share that every sender gets, which fits the largest message
-LIVES_MAX = 16  # sessions of one sender for which duplicates are recognised
+# The sessions of one sender for which duplicates are recognised. Each message of a window can be from another one.
+LIVES_MAX = 2 * WINDOW_MESSAGES
 ROWS_MAX = 65_536  # the same limit for all senders together
 YIELD_EVERY = 64  # messages that are handled before other tasks may run
 WORDS_MAX = 250  # characters of an error's text in a receipt

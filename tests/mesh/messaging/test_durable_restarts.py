@@ -12,7 +12,8 @@ from mesh.base.errors import OutboxFull, StorageFailed
 from mesh.base.messages import Post, Receipt
 from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
-from mesh.messaging.durable.inbox import LIVES_MAX
+from mesh.messaging.durable import inbox
+from mesh.messaging.durable.outbox import WINDOW_MESSAGES
 from sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
@@ -143,13 +144,14 @@ def test_a_sender_that_restarts_after_a_refusal_is_heard_and_counts_on(
 
 
 def test_a_receiver_recognises_repeats_from_earlier_lives_of_a_sender_after_restarts(
-    world: World, start: Start
+    world: World, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(inbox, "LIVES_MAX", 16)
     a, b = start(2)
     rng, got, handled = Random(1), collect(b), {}
-    for step in range(LIVES_MAX + 4):
+    for step in range(inbox.LIVES_MAX + 4):
         handled[bytes([step]) * 8] = 0
-        remembered = [*handled][-LIVES_MAX:]
+        remembered = [*handled][-inbox.LIVES_MAX :]
         expected = []
         for life in reversed(remembered):
             last = handled[life] + (rng.randint(1, 2) if life == remembered[-1] else 0)
@@ -164,6 +166,16 @@ def test_a_receiver_recognises_repeats_from_earlier_lives_of_a_sender_after_rest
         if step % 3 == 0:
             restart(b)
             got = collect(b)
+
+
+def test_a_repeated_window_is_recognised_if_each_message_is_from_another_life(world: World, start: Start) -> None:
+    a, b = start(2)
+    got = collect(b)
+    for _ in range(2):
+        for life in range(WINDOW_MESSAGES):
+            inside.receive(inside.inbox(b.node), a.node.id, Post(life.to_bytes(8), 1, 0, bytes([1])))
+            world.run_for(0.02)
+    assert len(got) == WINDOW_MESSAGES
 
 
 def test_a_message_in_a_slow_handler_neither_expires_nor_pays_for_other_refusals(world: World, start: Start) -> None:
