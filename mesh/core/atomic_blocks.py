@@ -6,28 +6,33 @@ An ``edit`` of a table reads a record, and writes it at the end of the block. It
 a block that only computes is atomic. One that stays open, as for a dialog, lets the node and readers continue. Other
 threads still wait for its end before they write. Code on the loop cannot wait, so its writes then merge like those of
 another member. An edit that waits for the node excludes no other code from then on, like one with an ``await``.
+
+Ctrl-C can interrupt the calling thread between any two steps. So a block notes what it may hold before it asks the loop
+for it, and its ``close`` gives that back from whatever state it finds.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
 
 from crdt import Document
+from crdt.tables.table import Edit
 from mesh.base.callbacks import log
 from mesh.base.errors import Closed
 from mesh.base.own_loop import RESERVATION
-from mesh.transport.system import result_of
+from mesh.transport.system.reply import Reply
 from mesh.transport.system_env import LoopThread
 
 HOLD_S = 0.25  # far longer than a block that only computes, and too short for peers to suspect the node
 WARN_AFTER_S = 10.0  # a write that waits for an edit logs a warning after this time, and keeps waiting
+
+Call = tuple[Callable[[], Any], Reply[Any]]
 
 _OPEN: dict[asyncio.AbstractEventLoop, OpenEdit] = {}  # each loop has at most one open edit
 
@@ -37,20 +42,18 @@ class EditIsOpen(Exception):
 
     def __init__(self, edit: OpenEdit) -> None:
         super().__init__()
-        self._ended = edit.ended
+        self._ended = edit.expect_end()
         self._owner = edit.owner.name
 
     def wait(self) -> None:
-        try:
-            self._ended.result(WARN_AFTER_S)
-        except TimeoutError:
+        if not self._ended.wait(WARN_AFTER_S):
             log.warning(
                 "a write has waited for %d s, since the thread %r has an `edit` open. Use `save` for a dialog, and "
                 "wait for no other thread inside an `edit`",
                 WARN_AFTER_S,
                 self._owner,
             )
-            result_of(self._ended)
+            self._ended.result()
 
 
 class OpenEdit:
@@ -58,27 +61,43 @@ class OpenEdit:
 
     def __init__(self, thread: LoopThread) -> None:
         self.owner = threading.current_thread()
-        self.ended: Future[None] = Future()
         self._thread = thread
         self._blocks: set[object] = set()
-        self._finished: set[object] = set()  # blocks that ``finish`` has removed, until their ``leave``
-        self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = SimpleQueue()
+        self._waiters: list[Reply[None]] = []  # one for each write that has met this edit
+        self._calls: SimpleQueue[Call] = SimpleQueue()
         self._holds_until = 0.0  # by the clock of the loop
 
     def run(self, function: Callable[[], Any]) -> Any:
         """In the editing thread: call ``function`` on the loop. Raises ``Closed``."""
-        result = self.submit(function)
-        if (self._thread.has_ended or self._thread.is_left_behind) and result.cancel():
+        reply = self.submit(function)
+        if (self._thread.has_ended or self._thread.is_left_behind) and self._withdraw(reply):
             raise Closed("this call", "the node stopped")
-        return result_of(result)
+        return reply.result()
 
-    def submit(self, function: Callable[[], Any]) -> Future[Any]:
+    def submit(self, function: Callable[[], Any]) -> Reply[Any]:
         """Like ``run``, without waiting."""
-        result: Future[Any] = Future()
-        self._calls.put((function, result))
+        reply: Reply[Any] = Reply()
+        self._calls.put((function, reply))
         with suppress(RuntimeError):  # the loop is closed
             self._thread._loop.call_soon_threadsafe(self._serve_queued)
-        return result
+        return reply
+
+    def _withdraw(self, reply: Reply[Any]) -> bool:
+        """Drop the queued calls up to that of ``reply``. Return False if the loop has taken that one already."""
+        try:
+            while self._calls.get_nowait()[1] is not reply:
+                pass
+        except Empty:
+            return False
+        return True
+
+    def expect_end(self) -> Reply[None]:
+        """On the loop: return a reply that is sent when this edit ends."""
+        reply: Reply[None] = Reply()
+        self._waiters.append(reply)
+        if not self._blocks:  # the editing thread has just ended it, since the node stops
+            self._wake_waiters()
+        return reply
 
     def enter(self, block: object) -> None:
         """On the loop: a block has begun."""
@@ -92,56 +111,83 @@ class OpenEdit:
 
         This precedes a call that waits, which would deadlock if it waited for one of their writes.
         """
-        self.run(partial(self._remove, *self._blocks))
+        self.run(partial(self.remove, *self._blocks))
 
-    def finish(self, block: object, write: Callable[[], None]) -> None:
-        """In the editing thread: call ``write`` on the loop, and end the block there in the same call."""
-
-        def write_and_remove() -> None:
-            try:
-                write()
-            finally:
-                self._remove(block)
-                self._finished.add(block)
-
-        self.run(write_and_remove)
-
-    def leave(self, block: object) -> None:
-        """In the editing thread: a block has ended, or has failed to begin. This also follows ``finish``, which may
-        have been interrupted."""
-        if block in self._finished:
-            self._finished.remove(block)
-            return
-        try:
-            self.run(partial(self._remove, block))
-        except Closed:
-            self._remove(block)
-
-    def _remove(self, *blocks: object) -> None:
+    def remove(self, *blocks: object) -> None:
+        """On the loop, or after the node has stopped: these blocks have ended, if they had begun."""
         if self._blocks:
             self._blocks.difference_update(blocks)
             if not self._blocks:
                 del _OPEN[self._thread._loop]
-                self.ended.set_result(None)
+                self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._waiters.pop().answer(lambda: None)
 
     def _serve_queued(self) -> None:
         """On the loop: run the owner's calls. Until ``_holds_until``, block the loop while waiting for the next one."""
         while True:
             patience_s = self._holds_until - self._thread._loop.time() if self._blocks else 0.0
             try:
-                call = self._calls.get(timeout=patience_s) if patience_s > 0 else self._calls.get_nowait()
+                function, reply = self._calls.get(timeout=patience_s) if patience_s > 0 else self._calls.get_nowait()
             except Empty:
                 return
-            serve_call(*call)
+            reply.answer(function)
 
 
-def serve_call(function: Callable[[], Any], result: Future[Any]) -> None:
-    """On the loop: call ``function`` for the thread that waits for ``result``."""
-    if result.set_running_or_notify_cancel():
+class EditBlock:
+    """One ``with table.edit(…)`` of the current thread. It reserves the loop only for a moment, so it may stay open."""
+
+    def __init__(self, live: Edit[Any], thread: LoopThread) -> None:
+        self._live = live
+        self._edit = own_edit(thread) or OpenEdit(thread)
+        self._may_be_open = False
+
+    def enter(self) -> Any:
+        self._may_be_open = True
+        return self._edit.run(self._read)
+
+    def exit(self, kind: type[BaseException] | None, *error: Any) -> None:
+        self._edit.run(partial(self._finish, kind, *error))
+
+    def close(self) -> None:
+        """End the block without a write, unless it has ended."""
+        if self._may_be_open:
+            try:
+                self._edit.run(self._remove)
+            except Closed:
+                self._remove()
+
+    # The other methods run on the loop.
+
+    def _read(self) -> Any:
+        require_no_edit(self._edit)
+        record = self._live.__enter__()
+        self._edit.enter(self)
+        return record
+
+    def _finish(self, kind: type[BaseException] | None, *error: Any) -> None:
         try:
-            result.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - raised in the calling thread
-            result.set_exception(error)
+            if kind is None:
+                self._warn_of_overwrites()
+                self._live.__exit__(kind, *error)
+        finally:
+            self._remove()
+
+    def _warn_of_overwrites(self) -> None:
+        if fields := self._live.own_writes_at_stake():
+            log.warning(
+                "%r was open for a long time, and overwrites what other code has meanwhile written to %s: use a "
+                "Counter, keep the block short, or put it into a `transaction()`",
+                self._live,
+                ", ".join(fields),
+            )
+
+    def _remove(self) -> None:
+        self._edit.remove(self)
+        self._may_be_open = False
 
 
 def in_turn(call: Callable[[], Any]) -> Any:
@@ -180,36 +226,68 @@ def without_writes(doc: Document, call: Callable[[], Any]) -> Any:
 
 # -- transactions ------------------------------------------------------------------------------------------------------
 
-Calls = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]  # None ends the reservation
+Calls = SimpleQueue[Call | None]  # None ends the reservation
 
 
 class _Reserved(threading.local):
-    """The loops that the current thread has reserved."""
+    """The loops that the current thread has reserved, each with the outermost block."""
 
     def __init__(self) -> None:
-        self.loops: dict[asyncio.AbstractEventLoop, Calls] = {}
+        self.loops: dict[asyncio.AbstractEventLoop, ReservedBlock] = {}
 
 
 _reserved = _Reserved()
 
 
-@contextmanager
-def reserve(thread: LoopThread) -> Iterator[None]:
-    """During the block, the loop runs nothing but the functions that this thread passes to ``run_reserved``."""
-    if thread.is_here() or thread.has_ended or is_reserved(thread):
-        yield
-        return
-    calls = Calls()
-    _reserved.loops[thread._loop] = calls
-    try:
-        if (edit := own_edit(thread)) is not None:
-            edit.submit(partial(_serve, calls))  # the loop may be held for that edit
+class ReservedBlock:
+    """One synchronous block of the current thread, such as a transaction. No other code runs on the loop until it ends.
+
+    ``do`` calls a function on that loop, which is by ``run_reserved`` once the loop is reserved.
+    """
+
+    def __init__(self, live: AbstractContextManager[Any], thread: LoopThread, do: Callable[..., Any]) -> None:
+        self.calls: Calls | None = None  # while this block has the reservation
+        self._live = live
+        self._thread = thread
+        self._do = do
+        self._on_loop = ExitStack()  # has ``live`` while that is entered, so that it exits at most once
+        self._may_be_open = False
+
+    def enter(self) -> Any:
+        thread = self._thread
+        if not thread.is_here():
+            own = own_edit(thread)
+            if not thread.has_ended and not is_reserved(thread):
+                self._reserve(own)
+            self._do(require_no_edit, own)
+        self._may_be_open = True
+        return self._do(self._on_loop.enter_context, self._live)
+
+    def exit(self, *error: Any) -> Any:
+        is_suppressed = self._do(self._on_loop.__exit__, *error)
+        self._may_be_open = False
+        return is_suppressed
+
+    def close(self) -> None:
+        """Roll the block back unless it has ended, and free the loop."""
+        try:
+            if self._may_be_open:
+                with suppress(Closed):
+                    self._do(self._on_loop.__exit__, KeyboardInterrupt, KeyboardInterrupt(), None)
+                self._may_be_open = False
+        finally:
+            if self.calls is not None:
+                _reserved.loops.pop(self._thread._loop, None)
+                self.calls.put(None)
+                self.calls = None
+
+    def _reserve(self, own: OpenEdit | None) -> None:
+        self.calls = Calls()
+        if own is not None:
+            own.submit(partial(_serve, self.calls))  # the loop may be held for that edit
         else:
-            thread._loop.call_soon_threadsafe(_serve, calls)
-        yield
-    finally:
-        calls.put(None)
-        del _reserved.loops[thread._loop]
+            self._thread._loop.call_soon_threadsafe(_serve, self.calls)
+        _reserved.loops[self._thread._loop] = self
 
 
 def is_reserved(thread: LoopThread) -> bool:
@@ -219,15 +297,27 @@ def is_reserved(thread: LoopThread) -> bool:
 
 def run_reserved(thread: LoopThread, function: Callable[[], Any]) -> Any:
     """Call ``function`` on the reserved loop, and return its result."""
-    result: Future[Any] = Future()
-    _reserved.loops[thread._loop].put((function, result))
-    return result_of(result)
+    calls = _reserved.loops[thread._loop].calls
+    assert calls is not None
+    reply: Reply[Any] = Reply()
+    calls.put((function, reply))
+    return reply.result()
+
+
+def roll_back_open_transaction(thread: LoopThread) -> None:
+    """Free the loop from a transaction that the current thread has never left, so that the node can stop.
+
+    Python skips the end of any ``with`` block if Ctrl-C arrives just before the first line of its ``__exit__``.
+    """
+    if is_reserved(thread):
+        log.warning("a transaction is still open as the node stops, so its writes are undone")
+        _reserved.loops[thread._loop].close()
 
 
 def _serve(calls: Calls) -> None:
     reservation = RESERVATION.set(calls)
     try:
-        for function, result in iter(calls.get, None):
-            serve_call(function, result)
+        for function, reply in iter(calls.get, None):
+            reply.answer(function)
     finally:
         RESERVATION.reset(reservation)
