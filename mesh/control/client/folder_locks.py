@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
 from mesh.control.data_directories import HOST_LOCK
@@ -33,34 +33,51 @@ class EditLock:
     """Lets one thread at a time edit records, among all processes of a directory. Its edits may be nested."""
 
     def __init__(self) -> None:
-        self._threads = threading.RLock()
-        self._is_open = False
+        self._threads = threading.RLock()  # unlike a plain lock, it refuses a release by another thread
+        self._owner: threading.Thread | None = None  # while an edit is open
         self._wanted_since: float | None = None  # while a simulated process waits for it
 
     @contextmanager
     def held(self, directory: Path | Callable[[], list[EditLock]], timeout_s: float) -> Iterator[None]:
         """In the simulator, ``directory`` returns the locks of the other processes. Raises ``TimeoutError``."""
-        deadline = time.monotonic() + timeout_s
-        with ExitStack() as held:
-            try:
-                if not self._threads.acquire(timeout=timeout_s):
-                    raise BlockingIOError
-                held.callback(self._threads.release)
-                if not self._is_open:
-                    if isinstance(directory, Path):
-                        # A waiting process holds the first lock, so one that edits in a loop cannot overtake it.
-                        with _locked(directory / NEXT_EDIT, deadline):
-                            held.enter_context(_locked(directory / EDIT, deadline))
-                    else:
-                        self._wait_for(directory, deadline)
-                    self._is_open = True
-                    held.callback(setattr, self, "_is_open", False)
-            except BlockingIOError:
-                raise TimeoutError(
-                    f"another edit has been open for {timeout_s:g} s, so this one did not begin. "
-                    "Keep the block of an edit short, and use save() for a dialog"
-                ) from None
+        caller = threading.current_thread()
+        if self._owner is caller:
             yield
+            return
+        deadline = time.monotonic() + timeout_s
+        has_begun = False
+        try:
+            if not self._threads.acquire(timeout=timeout_s):
+                raise BlockingIOError
+            with self._among_processes(directory, deadline):
+                has_begun = True
+                try:
+                    self._owner = caller
+                    yield
+                finally:
+                    self._owner = None
+        except BlockingIOError:
+            if has_begun:
+                raise
+            raise TimeoutError(
+                f"another edit has been open for {timeout_s:g} s, so this one did not begin. "
+                "Keep the block of an edit short, and use save() for a dialog"
+            ) from None
+        finally:
+            # Only the lock knows whether Ctrl-C came before or after it was acquired.
+            try:
+                self._threads.release()
+            except RuntimeError:
+                pass
+
+    def _among_processes(
+        self, directory: Path | Callable[[], list[EditLock]], deadline: float
+    ) -> AbstractContextManager[None]:
+        if isinstance(directory, Path):
+            # A waiting process holds the gate, so one that edits in a loop cannot overtake it.
+            return _locked(directory / EDIT, deadline, gate=directory / NEXT_EDIT)
+        self._wait_for(directory, deadline)
+        return nullcontext()
 
     def _wait_for(self, others: Callable[[], list[EditLock]], deadline: float) -> None:
         """Wait until no other lock is open, or has been wanted for longer. Simulated processes run one at a time."""
@@ -68,7 +85,7 @@ class EditLock:
             return
         since = self._wanted_since = time.monotonic()
         try:
-            while any(other._is_open or (other._wanted_since or since) < since for other in others()):
+            while any(other._owner or (other._wanted_since or since) < since for other in others()):
                 if time.monotonic() >= deadline:
                     raise BlockingIOError
                 time.sleep(POLL_S)
@@ -77,22 +94,23 @@ class EditLock:
 
 
 @contextmanager
-def _locked(path: Path, deadline: float) -> Iterator[None]:
-    """Raises ``BlockingIOError`` if another holds the lock until ``deadline``."""
+def _locked(path: Path, deadline: float, gate: Path | None = None) -> Iterator[None]:
+    """Hold ``gate`` while waiting for the lock. Raises ``BlockingIOError`` if another holds one until ``deadline``."""
     try:
         make_private_folder(path.parent)
         file = hold(path.open("ab"))
     except OSError as refused:
         raise StorageFault(f"the data directory {path.parent} cannot be used: {refused}") from refused
     with file:
-        while True:
-            try:
-                files.lock(file)
-                break
-            except BlockingIOError:
-                if time.monotonic() >= deadline:
-                    raise
-            time.sleep(POLL_S)
+        with nullcontext() if gate is None else _locked(gate, deadline):
+            while True:
+                try:
+                    files.lock(file)
+                    break
+                except BlockingIOError:
+                    if time.monotonic() >= deadline:
+                        raise
+                time.sleep(POLL_S)
         try:
             yield
         finally:

@@ -1,0 +1,135 @@
+"""Ctrl-C at any step of a blocking call or block leaves the node usable, and the block's writes whole or undone."""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import count
+
+import pytest
+
+from gossamer import Client, Node
+
+LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
+WAIT_S = 30.0
+
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
+    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),  # Ctrl-C in a finalizer
+    pytest.mark.filterwarnings("ignore::ResourceWarning"),  # Ctrl-C just after ``open``
+]
+
+
+@dataclass
+class Account:
+    paid: int = 0
+    received: int = 0
+
+
+def interrupt(work, is_due):
+    """Run ``work``, and raise KeyboardInterrupt at the first step for which ``is_due(frame, event)``. Return if it did.
+
+    The steps are those at which Python handles signals: the start of a function, and the return from a built-in.
+    """
+    raised = []
+
+    def on_step(frame, event, _):
+        if event in ("call", "c_return") and is_due(frame, event):
+            raised.append(True)
+            raise KeyboardInterrupt
+
+    try:
+        sys.setprofile(on_step)
+        work()
+        sys.setprofile(None)
+    except KeyboardInterrupt:
+        pass
+    finally:
+        sys.setprofile(None)
+    return bool(raised)
+
+
+def skips_the_exit(frame, event):
+    """Whether the ``__exit__`` of a block is about to begin. No context manager in Python survives Ctrl-C there."""
+    return event == "call" and frame.f_code.co_name == "_exit_atomic"
+
+
+def at_step(number):
+    steps = count()
+    return lambda frame, event: not skips_the_exit(frame, event) and next(steps) == number
+
+
+def transaction(node, accounts):
+    with node.space().transaction():
+        old = accounts["a"]
+        accounts["a"] = Account(old.paid + 1, old.received)
+        accounts["a"] = Account(old.paid + 1, old.received + 1)
+
+
+def edit(node, accounts):
+    with accounts.edit("a") as account:
+        account.paid += 1
+        account.received += 1
+
+
+def edit_in_transaction(node, accounts):
+    with node.space().transaction():
+        edit(node, accounts)
+
+
+def transaction_in_edit(node, accounts):
+    with accounts.edit("other"):
+        transaction(node, accounts)
+
+
+def failing_blocks(node, accounts):
+    with pytest.raises(KeyError), node.space().transaction():
+        accounts["a"] = Account(-1, 0)
+        with accounts.edit("absent"):
+            pass
+    with pytest.raises(KeyError), accounts.edit("absent"):
+        pass
+
+
+def call_with_task(node, accounts):
+    node.space().flush()
+
+
+def check_each_step(node, accounts, work):
+    accounts.update({"a": Account(), "other": Account()})
+    work(node, accounts)  # so that no import is interrupted
+    pool = ThreadPoolExecutor(1)
+    for number in count():
+        was_interrupted = interrupt(lambda: work(node, accounts), at_step(number))
+        pool.submit(edit, node, accounts).result(WAIT_S)
+        account = accounts["a"]
+        assert account.paid == account.received > number, number
+        if not was_interrupted:
+            break
+    pool.shutdown()
+    assert number > 20
+    return account
+
+
+@pytest.mark.parametrize(
+    "work", [transaction, edit, edit_in_transaction, transaction_in_edit, failing_blocks, call_with_task]
+)
+def test_a_node_survives_ctrl_c_at_each_step(tmp_path, work):
+    with Node(data=tmp_path, **LOCAL) as node:
+        last = check_each_step(node, node.table("accounts", Account), work)
+    with Node(data=tmp_path, **LOCAL) as node:
+        assert node.table("accounts", Account)["a"] == last
+
+
+def test_a_client_survives_ctrl_c_at_each_step_of_an_edit(tmp_path):
+    with Client(data=tmp_path, node=LOCAL, secret="a secret for this test") as client:
+        check_each_step(client, client.table("accounts", Account), edit)
+
+
+def test_a_node_stops_although_ctrl_c_has_skipped_the_end_of_a_transaction(tmp_path, caplog):
+    with Node(data=tmp_path, **LOCAL) as node:
+        accounts = node.table("accounts", Account)
+        accounts["a"] = Account()
+        assert interrupt(lambda: transaction(node, accounts), skips_the_exit)
+    assert "a transaction is still open" in caplog.text
+    with Node(data=tmp_path, **LOCAL) as node:
+        assert node.table("accounts", Account)["a"] == Account()
