@@ -22,7 +22,7 @@ NOTES_BYTES_MAX = 16 << 10  # total size of a record's notes
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
 Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
-"""``ID/STAMP``. The stamp is the time of creation with some random bits, so two records under one id stay apart."""
+"""``ID/STAMP``. The stamp is ``milliseconds << 16 | random bits`` in hex, so two records under one id stay apart."""
 
 Member: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Members: TypeAlias = Annotated[tuple[Member, ...], Meta(max_length=8)]
