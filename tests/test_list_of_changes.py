@@ -8,7 +8,22 @@ from tests.released.checks import HERE, RELEASES
 from tests.test_docs import ROOT
 
 INTRODUCTION = "This release corrects wrong results, and adds options. Nothing else has changed."
-PROGRAMS = re.compile(r"- .* <!-- (?P<fixed>[\w.-]+), (?P<nearest>[\w.-]+) -->")
+OPTIONS_INTRODUCTION = "The [changelog](../../CHANGELOG.md) has all new options. These affect existing programs:"
+CORRECTION = re.compile(r"- .* <!-- ([\w.-]+, [\w.-]+(?:; [\w.-]+, [\w.-]+)*) -->")
+
+
+def programs(line):
+    """The names of the fixed and the nearest program, for each correction of this line."""
+    found = CORRECTION.fullmatch(line)
+    return [pair.split(", ") for pair in found[1].split("; ")] if found else []
+
+
+def is_correction(line):
+    pairs = programs(line)
+    return pairs and all(
+        (HERE / "fixed" / f"{fixed}.py").exists() and (HERE / "nearest" / f"{nearest}.py").exists()
+        for fixed, nearest in pairs
+    )
 
 
 def problems(section):
@@ -18,12 +33,12 @@ def problems(section):
         if line in ("### Corrections", "### Options"):
             kind = line
         elif kind == "### Corrections":
-            named = PROGRAMS.fullmatch(line)
-            if not named or not all(
-                (HERE / folder / f"{name}.py").exists() for folder, name in named.groupdict().items()
-            ):
+            if not line.startswith("#### ") and not is_correction(line):
                 yield line
-        elif not (re.fullmatch(r"- .*`.+`.*", line) if kind == "### Options" else line == INTRODUCTION):
+        elif kind == "### Options":
+            if line != OPTIONS_INTRODUCTION and not re.fullmatch(r"- .*`.+`.*", line):
+                yield line
+        elif line != INTRODUCTION:
             yield line
 
 
@@ -40,7 +55,7 @@ def test_each_change_is_a_correction_or_an_option():
 
 
 def test_each_program_that_shows_a_fault_belongs_to_a_listed_correction():
-    listed = {found["fixed"] for found in PROGRAMS.finditer(newest_section())}
+    listed = {fixed for line in newest_section().splitlines() for fixed, _ in programs(line)}
     assert listed == {program.stem for program in HERE.glob("fixed/*.py")}
 
 
