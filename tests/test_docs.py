@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -16,7 +15,6 @@ import textwrap
 import tomllib
 import uuid
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -226,7 +224,7 @@ def test_the_course(workshop: Path) -> None:
             said = runs(text, workshop)
         elif named := re.match(r"# (\S+\.py)\n", text):
             (workshop / named[1]).write_text(text)
-        elif "Redis()" not in text or (find_spec("redis") and shutil.which("redis-server")):  # as in `.ci/full`
+        else:
             (workshop / "block.py").write_text(text)
             done = subprocess.run(
                 [sys.executable, "block.py"], cwd=workshop, env=environment(), capture_output=True, text=True,

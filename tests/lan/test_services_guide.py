@@ -33,9 +33,9 @@ def write_inputs(folder: Path) -> tuple[dict[str, int], dict[str, int]]:
 
 
 def test_each_file_gets_one_right_result_while_workers_fail_and_join(tmp_path: Path) -> None:
-    start, add, serve, analysis, worker, job, run, change, run_again = (
-        text for _, text in blocks("docs/guides/services.md")
-    )
+    serve, analysis, worker, job, run, change, run_again = (text for _, text in blocks("docs/guides/services.md"))
+    start, add_for_dask, *_ = (text for _, text in blocks("docs/tutorials/lan-cluster.md"))
+    add = add_for_dask.partition("$ gossamer service install")[0] + serve  # the guide assumes paired machines
     install_observer(tmp_path, OBSERVER)
     hold = tmp_path / "hold"
     with lan_of(4, tmp_path) as lan, ThreadPoolExecutor(1) as terminal, ExitStack() as cleanup:
