@@ -81,6 +81,11 @@ def test_an_error_reaches_the_caller_and_the_loop_continues(thread: LoopThread) 
     assert thread.run_plain(lambda: 1) == 1
 
 
+def test_work_that_cannot_become_a_task_fails_in_the_caller(thread: LoopThread) -> None:
+    with pytest.raises(TypeError):
+        thread.run(lambda: None)
+
+
 @pytest.mark.posix
 def test_an_interrupted_call_ends_before_the_next_one(thread: LoopThread) -> None:
     was_interrupted = threading.Event()
