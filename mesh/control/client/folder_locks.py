@@ -42,7 +42,8 @@ class EditLock:
         """In the simulator, ``directory`` returns the locks of the other processes. Raises ``TimeoutError``."""
         caller = threading.current_thread()
         if self._owner is caller:
-            yield
+            with self._threads:  # it may outlast the outer edit, as in a generator
+                yield
             return
         deadline = time.monotonic() + timeout_s
         has_begun = False
@@ -68,7 +69,8 @@ class EditLock:
             try:
                 self._threads.release()
             except RuntimeError:
-                pass
+                if has_begun:  # another thread ends this edit
+                    raise
 
     def _among_processes(
         self, directory: Path | Callable[[], list[EditLock]], deadline: float
