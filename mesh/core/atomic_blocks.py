@@ -205,6 +205,12 @@ def own_edit(thread: LoopThread) -> OpenEdit | None:
     return edit if edit is not None and edit.owner is threading.current_thread() else None
 
 
+def abandon_open_edit(thread: LoopThread) -> None:
+    """After the node has stopped: end an edit that the current thread has never left, since writers wait for it."""
+    if (edit := own_edit(thread)) is not None:
+        edit.remove(*edit._blocks)
+
+
 def require_no_edit(own: OpenEdit | None = None) -> None:
     """On the loop: raise ``EditIsOpen`` if an edit other than ``own`` is open."""
     edit = _OPEN.get(asyncio.get_running_loop())

@@ -7,13 +7,12 @@ from itertools import count
 
 import pytest
 
-from gossamer import Client, Node
+from gossamer import Client, Closed, Node
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
 WAIT_S = 30.0
 
 pytestmark = [
-    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),  # Ctrl-C in a finalizer
     pytest.mark.filterwarnings("ignore::ResourceWarning"),  # Ctrl-C just after ``open``
 ]
@@ -133,3 +132,14 @@ def test_a_node_stops_although_ctrl_c_has_skipped_the_end_of_a_transaction(tmp_p
     assert "a transaction is still open" in caplog.text
     with Node(data=tmp_path, **LOCAL) as node:
         assert node.table("accounts", Account)["a"] == Account()
+
+
+def test_a_stop_frees_the_writers_of_an_edit_whose_end_ctrl_c_has_skipped():
+    pool = ThreadPoolExecutor(1)
+    with Node(**LOCAL) as node:
+        accounts = node.table("accounts", Account)
+        accounts["a"] = Account()
+        assert interrupt(lambda: edit(node, accounts), skips_the_exit)
+        writer = pool.submit(edit, node, accounts)
+    assert isinstance(writer.exception(WAIT_S), Closed)
+    pool.shutdown()
