@@ -8,13 +8,13 @@ import pytest
 
 from tests.lan.lan import free_ports
 from tests.released.checks import HERE, run
-from tests.test_list_of_changes import PROGRAMS, newest_section
+from tests.test_list_of_changes import newest_section, programs
 
 pytestmark = pytest.mark.released
 
 NEAREST = sorted(HERE.glob("nearest/*.py"))
 FIXED = sorted(HERE.glob("fixed/*.py"))
-LISTED = {found["nearest"] for found in PROGRAMS.finditer(newest_section())}
+LISTED = {nearest for line in newest_section().splitlines() for _, nearest in programs(line)}
 # A program with one of these words in its name needs that optional module.
 MODULES = {
     "dask": "distributed",
