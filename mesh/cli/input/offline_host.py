@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from mesh.base.errors import MeshError
+from mesh.control.data_directories import has_node_without_socket
 from mesh.control.errors import ControlError, NoNode
 from mesh.transport.base import StorageInUse
 
@@ -18,7 +19,7 @@ class OfflineHost(ExitStack):
         self._directory = directory
 
     def take_over(self) -> bool:
-        """Return False if another process is the host. Raises ``ControlError`` if the node cannot start."""
+        """Return False if another process runs the node. Raises ``ControlError`` if it cannot start here."""
         # These imports take half a second, and a running node makes them unnecessary.
         from mesh.control.client.folder_locks import hosting
         from mesh.control.extension import ClientsExtension
@@ -36,6 +37,8 @@ class OfflineHost(ExitStack):
             except BlockingIOError:
                 return False
             except StorageInUse:
+                if has_node_without_socket(self._directory):
+                    return False  # the attempt to connect names that node
                 raise NoNode(f"a backup, an export or a node is using {self._directory}", "try again") from None
             except MeshError as failed:
                 raise ControlError(str(failed)) from None

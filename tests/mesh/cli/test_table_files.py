@@ -21,9 +21,11 @@ import pytest
 from crdt import Counter, Text
 from crdt.tables.model import model_of
 from crdt.tables.outline import outline_of
+from gossamer import Client as HostingClient
 from gossamer import Node
-from mesh.control import requests
+from mesh.control import data_directories, requests
 from mesh.control.connection import Client
+from mesh.control.errors import NoNode
 from mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
@@ -486,9 +488,32 @@ def stored_settings() -> dict[tuple[str, bytes], bytes]:
     return rows
 
 
-async def test_an_import_creates_no_directory_and_opens_none_that_is_in_use(capsys: Capture) -> None:
+@pytest.mark.parametrize("was_shared", [False, True])
+async def test_an_import_creates_no_directory_and_opens_none_that_is_in_use(capsys: Capture, was_shared: bool) -> None:
     assert await load(SAVED, "--id", "no") == 3
     assert not any(Path("data").iterdir())  # noqa: ASYNC240
+    if was_shared:
+        Path("data", data_directories.HOST_LOCK).touch()  # noqa: ASYNC240
     async with Node(data="data", **LOCAL):
         assert await load(SAVED, "--id", "no") == 3
     assert "has no control socket" in capsys.readouterr().err
+
+
+@pytest.mark.posix
+async def test_an_import_waits_for_a_host_that_has_started_since_it_found_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    socket = Path("data/control.sock")
+    hidden = Path("data/hidden")
+
+    def find_no_node(*_: object) -> None:
+        socket.rename(hidden)  # as while a host has opened the database, and does not listen yet
+        raise NoNode("no node runs", "start one")
+
+    def listen(_: Path) -> bool:
+        hidden.rename(socket)
+        return True
+
+    async with HostingClient(data="data", node=LOCAL, secret="a secret for imports") as host:
+        monkeypatch.setattr("mesh.cli.commands.tables.client_of", find_no_node)
+        monkeypatch.setattr(data_directories, "has_host", listen)
+        assert await load(SAVED, "--id", "no") == 0
+        assert await host.table("sales", Sale).select() == SALES
