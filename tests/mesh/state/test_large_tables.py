@@ -186,6 +186,7 @@ def test_a_rotten_block_is_fetched_again_and_deletes_nothing_elsewhere(seed):
         world.run_for(10.0)
         with suppress(StorageFault):  # it finds the damage at the latest now
             victim.node.space().get("sales")
+            dict(sales_in(victim.node.space()))  # only a table reads the blocks with the marks of its records
         world.run_for(30.0)
         for host in hosts:
             require_queries(sales_in(host.node.space()), expected)
