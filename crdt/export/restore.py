@@ -112,7 +112,8 @@ class Restore:
             if record is not None and write_record(self._doc, key, id, record):
                 self._recreated[key] += 1
             yield
-        has_only_remnants = key not in self._export.keys and kinds == ["map"]
+        shows_only_map = kinds == ["map"] or (kinds[:1] == ["map"] and not self._has_written)
+        has_only_remnants = key not in self._export.keys and shows_only_map
         if not has_contents and not has_only_remnants:
             yield from self._write_object(key)
 
