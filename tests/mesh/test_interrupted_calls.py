@@ -31,8 +31,10 @@ def interrupt(work, is_due):
     """
     raised = []
 
-    def on_step(frame, event, _):
-        if event in ("call", "c_return") and is_due(frame, event):
+    def on_step(frame, event, called):
+        # Newer Pythons report the entry of ``with lock`` as a call, but handle no signal before its block is open.
+        is_step = event == "call" or (event == "c_return" and called.__name__ != "__enter__")
+        if is_step and is_due(frame, event):
             raised.append(True)
             raise KeyboardInterrupt
 
