@@ -236,6 +236,12 @@ def test_certificates_with_a_wrong_date_are_renewed_by_an_issuer_that_often_rest
     assert linked(a, b) and not refused
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a member refuses the restarted issuer once, as expired")
+def test_an_issuer_that_often_restarts_after_a_wrong_date_is_never_refused() -> None:
+    with invited(553890) as world:
+        test_certificates_with_a_wrong_date_are_renewed_by_an_issuer_that_often_restarts(world)
+
+
 @pytest.mark.parametrize("issuers", [1, 2])
 def test_a_member_that_has_missed_the_revocation_of_all_issuers_returns(world: World, issuers: int) -> None:
     admins, (a, b) = world.spawn(issuers, role="admin"), world.spawn(2)
