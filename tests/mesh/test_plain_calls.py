@@ -6,7 +6,7 @@ import asyncio
 import signal
 import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import CancelledError, InvalidStateError, ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
@@ -79,6 +79,16 @@ def test_an_error_reaches_the_caller_and_the_loop_continues(thread: LoopThread) 
     with pytest.raises(ZeroDivisionError):
         thread.run_plain(lambda: 1 / 0)
     assert thread.run_plain(lambda: 1) == 1
+
+
+@pytest.mark.parametrize("error", [CancelledError, InvalidStateError, TimeoutError, KeyError])
+def test_an_error_has_the_class_that_asyncio_would_pass_to_a_thread(thread: LoopThread, error: type) -> None:
+    async def fail() -> None:
+        raise error("why")
+
+    expected = asyncio.run_coroutine_threadsafe(fail(), thread._loop).exception(WAIT_S)
+    with pytest.raises(type(expected), match="why"):
+        thread.run(fail)
 
 
 def test_work_that_cannot_become_a_task_fails_in_the_caller(thread: LoopThread) -> None:
