@@ -86,7 +86,8 @@ def test_an_error_has_the_class_that_asyncio_would_pass_to_a_thread(thread: Loop
     async def fail() -> None:
         raise error("why")
 
-    expected = asyncio.run_coroutine_threadsafe(fail(), thread._loop).exception(WAIT_S)
+    loop = thread.run_plain(asyncio.get_running_loop)
+    expected = asyncio.run_coroutine_threadsafe(fail(), loop).exception(WAIT_S)
     with pytest.raises(type(expected), match="why"):
         thread.run(fail)
 
