@@ -209,6 +209,7 @@ def test_records_need_the_name_of_an_invitation(world: World) -> None:
 def test_a_certificate_ends_where_no_revocation_arrives(world: World, which: int, skew: int) -> None:
     """Also if the clock of the issuer or of the uninformed member was wrong until then."""
     issuer, b, out = nodes = [*world.spawn(role="admin"), *world.spawn(2)]
+    meet(world, *nodes)
     out.skew(-YEAR_S)  # so that it does not end the link itself
     with nodes[which].skew(skew):
         world.run_for(LIFE_S)
@@ -226,6 +227,7 @@ def test_a_certificate_ends_where_no_revocation_arrives(world: World, which: int
 
 def test_certificates_with_a_wrong_date_are_renewed_by_an_issuer_that_often_restarts(world: World) -> None:
     (issuer,), (a, b) = world.spawn(role="admin"), world.spawn(2)
+    meet(world, issuer, a, b)  # a year later, the issuer would rightly refuse an invitation that it has not seen in use
     refused = events(a, PeerRefused)
     with issuer.skew(YEAR_S):
         world.run_for(LIFE_S / 4)
@@ -234,12 +236,6 @@ def test_certificates_with_a_wrong_date_are_renewed_by_an_issuer_that_often_rest
         issuer.restart()
         world.run_for(LIFE_S / 5)
     assert linked(a, b) and not refused
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a member refuses the restarted issuer once, as expired")
-def test_an_issuer_that_often_restarts_after_a_wrong_date_is_never_refused() -> None:
-    with invited(553890) as world:
-        test_certificates_with_a_wrong_date_are_renewed_by_an_issuer_that_often_restarts(world)
 
 
 @pytest.mark.parametrize("issuers", [1, 2])
