@@ -321,6 +321,7 @@ def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.posix
+@pytest.mark.usefixtures("own_mesh")  # a node of the default mesh with another secret would cause a warning
 def test_the_table_of_the_readme_prints_its_rows_and_no_warning(tmp_path: Path) -> None:
     program, (_, console) = (block for block in blocks("README.md") if "sales.py" in block[1])
     create_secret, command, shown = console.replace("$ ", "").split("\n", 2)
