@@ -7,8 +7,8 @@ import pytest
 from tests.released.checks import HERE, RELEASES
 from tests.test_docs import ROOT
 
-INTRODUCTION = "This release corrects wrong results, and adds options. Nothing else has changed."
-OPTIONS_INTRODUCTION = "The [changelog](../../CHANGELOG.md) has all new options. These affect existing programs:"
+INTRODUCTION = "This release only corrects wrong results, and adds options."
+OPTIONS_INTRODUCTION = "These options affect existing programs:"
 CORRECTION = re.compile(r"- .* <!-- ([\w.-]+, [\w.-]+(?:; [\w.-]+, [\w.-]+)*) -->")
 
 

@@ -18,7 +18,10 @@ from random import Random
 
 import msgspec
 
-from mesh.state.base.records import STORE
+from mesh.messaging.calls.answers import ANSWERS
+from mesh.messaging.durable.message import INBOX
+from mesh.state import receipts
+from mesh.state.base.records import HINTS, STORE
 from mesh.state.disk.volume import DiskSpace, VolumeFull
 from mesh.state.disk.write_limits import SMALL_BYTES, growth_max
 from mesh.transport.base import KeyRange, Put, StorageFault, StorageInUse
@@ -315,9 +318,15 @@ def _is_rolled_back(storage: SimStorage, puts: Sequence[Put], deletes: Sequence[
     """Whether a torn batch is rolled back as a whole, instead of leaving one damaged record.
 
     A batch that removes or replaces records is rolled back, because a power cut must not destroy what was durable
-    before it. So is a write to the app's own store, which promises atomicity. A batch that only adds records may tear,
-    since a space has to recover from damaged records anyway.
+    before it. So is one for which a node promises atomicity. Any other may tear, since a space has to recover from
+    damaged records anyway.
     """
     return bool(deletes) or any(
-        name == STORE or (name in storage.tables and key in storage.tables[name].records) for name, key, _ in puts
+        _needs_atomicity(name, key) or (name in storage.tables and key in storage.tables[name].records)
+        for name, key, _ in puts
     )
+
+
+def _needs_atomicity(table: str, key: bytes) -> bool:
+    """Whether a record is in the app's own store, or marks the other writes of its batch as done exactly once."""
+    return table in (STORE, INBOX, ANSWERS) or (table == HINTS and key.startswith(receipts.PREFIX))

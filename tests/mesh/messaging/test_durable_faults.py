@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import StorageFailed
+from mesh.base.errors import MeshError, StorageFailed
 from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from sim.scenarios.split import everybody_sees_everybody
@@ -78,7 +78,7 @@ class Story:
 def test_whoever_falls_and_when_none_is_lost_none_counted_twice(seed: int) -> None:
     """The handler's write and the mark that it ran are one commit, so the count is exact."""
     with World(seed=seed) as world:
-        story = Story(world, ("lost", "kept"))
+        story = Story(world, ("lost", "kept", "torn"))
         story.tell()
         assert story.promised <= story.counted <= story.started == 150
         assert len(set(story.got)) == story.counted
@@ -105,14 +105,39 @@ def test_nor_when_handlers_fail_and_disks_refuse(seed: int) -> None:
         assert firsts == sorted(firsts)
 
 
-@pytest.mark.parametrize("seed", range(10))
-def test_a_disk_that_tears_its_last_record_costs_one_commit_at_most(seed: int) -> None:
-    """Then all or nothing does not hold below us; but what was promised is handled, and repeats stay few."""
+@pytest.mark.parametrize("kind", ["durable", "idempotent"])
+@pytest.mark.parametrize("seed", range(6))
+def test_a_power_cut_never_separates_the_writes_of_a_handler_from_its_mark(seed: int, kind: str) -> None:
+    """A first commit only adds records, and the simulated disk may tear such a one."""
+
+    async def count(body: Any) -> None:
+        receiver.node.counter("n").increment()
+        runs.append(body)
+
+    def listen(host: Any) -> None:
+        host.node.on_message(count)
+        host.node.on("count")(count)
+
+    async def request() -> None:
+        while True:
+            with contextlib.suppress(MeshError):
+                return await sender.node.request("n2", "count", 1, key="only")
+            await asyncio.sleep(0.1)
+
+    runs: list[Any] = []
     with World(seed=seed) as world:
-        story = Story(world, ("torn",))
-        story.tell()
-        assert story.promised <= len(set(story.got)) <= 150
-        assert abs(story.counted - 150) <= 6 * 64
+        sender, receiver = world.spawn(2)
+        world.run_until(everybody_sees_everybody, within=10.0)
+        world.run_for(1.0)
+        listen(receiver)
+        world.on_start.append(listen)
+        world.start_in(sender, sender.node.send("n2", 1, durable=True) if kind == "durable" else request())
+        while not (runs and receiver.process.offloaded):
+            world.run_for(0.0001)
+        receiver.crash("torn")
+        receiver.restart()
+        world.run_for(30.0)
+        assert receiver.node.counter("n").value == 1
 
 
 @pytest.mark.parametrize("is_far", [False, True])

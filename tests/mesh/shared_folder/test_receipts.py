@@ -108,13 +108,29 @@ def test_no_write_is_lost_or_doubled_and_none_raises_whenever_the_node_ends(seed
             if fault == "reset":
                 world.reset_connections(app.member, app.host)
             else:
-                app.member.crash(disk="kept") if fault == "crash" else getattr(app.member, fault)()
+                getattr(app.member, fault)()
                 app.member.restart()
             faults += 1
         assert [writer.result() for writer in writers] == [None] * 3
         assert faults >= 2
         assert dict(app.member.node.table("entries", Entry)) == ledger
         assert len(app.stored_receipts()) <= len(writers)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_power_cut_never_separates_a_first_write_from_its_receipt(seed, monkeypatch):
+    """That commit only adds records, and the simulated disk may tear such a one."""
+    with World(seed=seed) as world:
+        app = App(world, monkeypatch)
+        app.run(app.entries.get("unknown"))
+        world.run_for(5)
+        adding = app.begin(app.entries.add(Entry("only")))
+        while not (len(app.member.node.table("entries", Entry)) and app.member.process.offloaded):
+            world.run_for(0.0001)
+        app.member.crash("torn")
+        app.member.restart()
+        world.run_until(adding.done)
+        assert dict(app.member.node.table("entries", Entry)) == {adding.result(): Entry("only")}
 
 
 def is_done(future):
