@@ -10,11 +10,13 @@ from concurrent.futures import CancelledError, InvalidStateError, ThreadPoolExec
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
+from types import FrameType
 
 import pytest
 
 from gossamer import Misuse, Node
 from mesh.core import blocking
+from mesh.transport.system import acquire_interruptibly
 from mesh.transport.system_env import LoopThread
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
@@ -120,6 +122,47 @@ def test_an_interrupted_call_ends_before_the_next_one(thread: LoopThread) -> Non
     finally:
         signal.signal(signal.SIGUSR1, previous)
     assert order == ["slow", "next"]
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_interrupted_work_begins_and_is_cancelled_before_the_next_call(thread: LoopThread, has_begun: bool) -> None:
+    """Also while the loop is busy. The stop of a node is such work, and cleans up only once it has begun."""
+    was_interrupted = threading.Event()
+    may_continue = threading.Event()
+    order = []
+
+    def interrupt(_: int, frame: FrameType) -> None:
+        is_waiting = frame.f_code is acquire_interruptibly.__code__
+        if is_waiting and not was_interrupted.is_set():
+            was_interrupted.set()
+            raise KeyboardInterrupt
+
+    def keep_busy() -> None:
+        while not was_interrupted.wait(0.01):
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        may_continue.wait(WAIT_S)
+
+    async def work() -> None:
+        try:
+            if has_begun:
+                keep_busy()
+            await asyncio.Event().wait()
+        finally:
+            order.append("cleaned up")
+
+    loop = thread.run_plain(asyncio.get_running_loop)
+    previous = signal.signal(signal.SIGUSR1, interrupt)
+    try:
+        if not has_begun:
+            loop.call_soon_threadsafe(keep_busy)
+        with pytest.raises(KeyboardInterrupt):
+            thread.run(work)
+        may_continue.set()
+        thread.run_plain(lambda: None)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert order == ["cleaned up"]
 
 
 def test_each_call_is_answered_or_refused_while_the_thread_closes(thread: LoopThread) -> None:

@@ -18,10 +18,9 @@ T = TypeVar("T")
 class Reply(Generic[T]):
     """One thread calls ``record`` and then ``send``. One other thread waits in ``result``."""
 
-    __slots__ = ("_errors", "_pending", "_value", "is_sent")
+    __slots__ = ("_errors", "_pending", "_value")
 
     def __init__(self) -> None:
-        self.is_sent = False
         self._errors: list[BaseException] = []
         self._pending = threading.Lock()
         self._pending.acquire()
@@ -34,7 +33,6 @@ class Reply(Generic[T]):
             self._errors.append(error)
 
     def send(self) -> None:
-        self.is_sent = True
         self._pending.release()
 
     def answer(self, function: Callable[[], T]) -> None:
