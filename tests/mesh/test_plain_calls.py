@@ -94,6 +94,18 @@ def test_an_error_has_the_class_that_asyncio_would_pass_to_a_thread(thread: Loop
         thread.run(fail)
 
 
+@pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt()])
+def test_an_exit_reaches_the_caller_and_the_loop_continues(thread: LoopThread, error: BaseException) -> None:
+    async def leave() -> None:
+        await asyncio.sleep(0)
+        raise error
+
+    with pytest.raises(type(error)) as raised:
+        thread.run(leave)
+    assert raised.value is error
+    assert thread.run_plain(lambda: 1) == 1
+
+
 def test_work_that_cannot_become_a_task_fails_in_the_caller(thread: LoopThread) -> None:
     with pytest.raises(TypeError):
         thread.run(lambda: None)
