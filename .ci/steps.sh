@@ -15,7 +15,7 @@ step() {
 
 # Run a command without this machine's variables, except those that find programs and reach the package index. CI=true is
 # our own: with it, Hypothesis tries the same examples in every run. NAME=VALUE before the command adds others.
-bare() {
+bare() (
     for name in $(awk 'BEGIN { for (name in ENVIRON) print name }'); do
         case $name in
         PATH | HOME | PIP_* | UV_* | *_PROXY | *_proxy | SSL_CERT_FILE | SSL_CERT_DIR | REQUESTS_CA_BUNDLE | CURL_CA_BUNDLE)
@@ -23,8 +23,8 @@ bare() {
             ;;
         esac
     done
-    env -i CI=true "$@"
-}
+    exec env -i CI=true "$@"
+)
 
 make_work_folder() {
     work=$(mktemp -d)
