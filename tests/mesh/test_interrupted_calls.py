@@ -1,6 +1,7 @@
 """Ctrl-C at any step of a blocking call or block leaves the node usable, and the block's writes whole or undone."""
 
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import count
@@ -145,3 +146,19 @@ def test_a_stop_frees_the_writers_of_an_edit_whose_end_ctrl_c_has_skipped():
         writer = pool.submit(edit, node, accounts)
     assert isinstance(writer.exception(WAIT_S), Closed)
     pool.shutdown()
+
+
+def test_a_node_whose_start_ends_just_before_ctrl_c_frees_its_directory(tmp_path):
+    has_started = threading.Event()
+
+    class Watched(Node):
+        async def start(self):
+            await super().start()
+            has_started.set()
+
+    def waits_for_the_start(frame, event):
+        return frame.f_code.co_name == "acquire_interruptibly" and has_started.wait(WAIT_S)
+
+    assert interrupt(Watched(data=tmp_path, **LOCAL).__enter__, waits_for_the_start)
+    with Node(data=tmp_path, **LOCAL):
+        pass
