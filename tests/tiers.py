@@ -68,7 +68,7 @@ ESSENTIAL = (
     "tests/mesh/extensions/records/test_majorities.py::test_an_old_copy_does_not_swallow_a_new_task_under_its_key[0]",
     "tests/mesh/extensions/records/test_majorities.py::test_the_first_pages_of_a_creation_that_was_given_up_hide_no_task[0-3]",
     "tests/mesh/messaging/test_durable.py::test_over_others_too_a_sender_that_starts_again_is_heard_at_once",
-    "tests/mesh/messaging/test_durable_faults.py::test_a_disk_that_tears_its_last_record_costs_one_commit_at_most[0]",
+    "tests/mesh/messaging/test_durable_faults.py::test_a_power_cut_never_separates_the_writes_of_a_handler_from_its_mark[2-durable]",
     "tests/mesh/protocol/test_overlay.py::test_new_neighbours_in_a_large_mesh_send_their_members_only_if_these_differ",
     "tests/mesh/protocol/test_overlay.py::test_nodes_that_die_in_a_large_mesh_are_missed_by_all",
     "tests/mesh/protocol/test_repair.py::test_who_does_not_deliver_is_passed_over_whatever_else_it_sends",
