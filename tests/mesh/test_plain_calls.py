@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError, InvalidStateError, ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -94,16 +94,40 @@ def test_an_error_has_the_class_that_asyncio_would_pass_to_a_thread(thread: Loop
         thread.run(fail)
 
 
-@pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt()])
-def test_an_exit_reaches_the_caller_and_the_loop_continues(thread: LoopThread, error: BaseException) -> None:
+@pytest.mark.parametrize("around", [lambda work: work, asyncio.create_task, asyncio.gather, asyncio.shield])
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+def test_an_exit_reaches_the_caller_and_the_loop_continues(thread: LoopThread, kind: type, around: Callable) -> None:
     async def leave() -> None:
         await asyncio.sleep(0)
-        raise error
+        raise kind(3)
 
-    with pytest.raises(type(error)) as raised:
-        thread.run(leave)
-    assert raised.value is error
+    async def work() -> None:
+        await around(leave())
+
+    with pytest.raises(kind, match="3"):
+        thread.run(work)
     assert thread.run_plain(lambda: 1) == 1
+
+
+def test_an_exit_in_a_handler_is_logged_and_the_node_continues(tmp_path: Path, caplog) -> None:
+    bodies = []
+    is_done = threading.Event()
+
+    async def handle(message) -> None:
+        bodies.append(message.body)
+        if message.body == "quit":
+            raise SystemExit(3)
+        is_done.set()
+
+    with Node("only", data=tmp_path, **LOCAL) as node:
+        node.on_message(handle)
+        node.send("only", "quit")
+        node.send("only", "next")
+        assert is_done.wait(WAIT_S)
+    assert bodies == ["quit", "next"]
+    assert "SystemExit: 3" in caplog.text
+    with Node(data=tmp_path, **LOCAL):
+        pass
 
 
 def test_work_that_cannot_become_a_task_fails_in_the_caller(thread: LoopThread) -> None:

@@ -40,6 +40,10 @@ class Reply(Generic[T]):
         self.record(function)
         self.send()
 
+    def fail(self, error: BaseException) -> None:
+        self._errors.append(error)
+        self.send()
+
     def wait(self, timeout_s: float) -> bool:
         """Return whether the reply was sent in time."""
         if is_sent := self._pending.acquire(timeout=timeout_s):
