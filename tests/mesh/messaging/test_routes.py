@@ -18,6 +18,7 @@ from mesh.protocol.swim import SwimConfig
 from mesh.transport.config import DialerConfig
 from sim.extensions.tasks.scenarios.size import is_one_mesh
 from sim.node import SimNode
+from sim.running import NodeFailed
 from sim.world import World
 
 FEW_LINKS = StackConfig(
@@ -92,6 +93,12 @@ def test_no_request_is_lost_while_links_are_released_evicted_and_refused(seed: i
         world.run_until(lambda: max(map(cached, world.nodes)) <= 1, within=2.0)
         world.run_until(is_one_mesh)
         assert len(handled) == 200
+
+
+@pytest.mark.xfail(strict=True, raises=NodeFailed, reason="a node has no neighbour just then, and raises NotReached")
+def test_no_request_fails_just_after_two_nodes_have_joined() -> None:
+    limits = {"cached_links": 1, "open_links_max": 5}
+    test_no_request_is_lost_while_links_are_released_evicted_and_refused(305700, limits)
 
 
 def test_an_idle_link_that_was_cut_is_replaced_by_relays_and_comes_back() -> None:
