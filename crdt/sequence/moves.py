@@ -191,7 +191,6 @@ class MovableStore(SequenceStore):
     # -- joining -----------------------------------------------------------------------------------------------------
 
     def join(self, other: Any, mine: Clock, theirs: Clock) -> None:
-        other.names = self.names  # an empty stand-in for an absent list has none
         align_purges(self, other, mine, theirs)
         self._drop_moves_purged_by(other)
         other._drop_moves_purged_by(self)

@@ -33,6 +33,7 @@ class Piece(NamedTuple):
 
 def align_purges(mine: Fugue, other: Fugue, my_clock: Clock, their_clock: Clock) -> None:
     """Purge on each side what the other has purged."""
+    other.names = mine.names  # an empty stand-in for an absent sequence has none
     finish_renumbering(mine)
     finish_renumbering(other)
     to_purge_here: list[Range] = []
@@ -202,7 +203,7 @@ def unite(mine: Fugue, other: Fugue) -> bool:
     def index_among(siblings: list[Span], new: Span) -> int:
         if new.parent not in orders:
             theirs = other.children_at.get(new.parent)
-            orders[new.parent] = SiblingOrder(theirs if type(theirs) is list else [new], mine.seniority)
+            orders[new.parent] = SiblingOrder(theirs if type(theirs) is list else [new], other.rank, mine.seniority)
         return orders[new.parent].index_among(siblings, new)
 
     for span in _parents_first(missing):
@@ -251,12 +252,16 @@ class SiblingOrder:
 
     After a purge, siblings of equal rank can be in an order that no key gives, so the other side's order is kept. There
     may be thousands. They usually arrive in that order, and then each search continues where the last one ended.
+
+    A sibling's position counts only if both sides give it the same rank. ``align_purges`` repeats several purges as
+    one, and so may rank a survivor differently than the real purges did.
     """
 
-    __slots__ = ("_last_index", "_last_position", "_last_seniority", "_positions", "_seniority")
+    __slots__ = ("_last_index", "_last_position", "_last_seniority", "_positions", "_seniority", "_their_rank")
 
-    def __init__(self, theirs: list[Span], seniority: Callable[[Span], Any]) -> None:
+    def __init__(self, theirs: list[Span], rank: Callable[[Span], bytes], seniority: Callable[[Span], Any]) -> None:
         self._positions = {span.first: position for position, span in enumerate(theirs)}
+        self._their_rank = rank
         self._seniority = seniority
         # Describes the span that was added last: its position on their side, its seniority, and its index on ours.
         self._last_position = len(theirs)
@@ -274,7 +279,7 @@ class SiblingOrder:
             sibling_position = self._positions.get(siblings[index].first)
             sibling_seniority = self._seniority(siblings[index])
             sibling_rank, _, _ = sibling_seniority
-            if sibling_position is not None and sibling_rank == rank:
+            if sibling_position is not None and rank == sibling_rank == self._their_rank(siblings[index]):
                 if sibling_position > position:
                     break
             elif sibling_seniority > seniority:
