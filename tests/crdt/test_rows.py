@@ -125,7 +125,8 @@ def history(seed):
         elif act == 6:
             changes = log[: rng.randint(0, len(log))]
             events = doc.apply([Change.decode(change.encode()) for change in changes])
-            assert events == twins[doc].apply(map(spelled_out, changes))
+            # Applying may write. The twin gets that write at once, or it would make the same one under its own name.
+            assert events == twins[doc].apply(map(spelled_out, changes + log[written:]))
         elif doc in pending:
             checkpoint = pending.pop(doc)
             checkpoint.rebase(doc, checkpoint.encode_maps(disk.__getitem__, disk.__setitem__))
