@@ -149,8 +149,8 @@ class Delivery:
     def lost(self, link: EstablishedLink, *, was_evicted: bool) -> None:
         """Handle a closed link.
 
-        ``was_evicted`` means that the overlay evicted the link, and the peer still runs. Open requests then continue
-        over relays instead of failing.
+        ``was_evicted`` means that the overlay or the link cache evicted the link, and the peer still runs. Open
+        requests then continue over relays instead of failing.
         """
         peer = link.peer
         self.out.link_soon.remove(peer)

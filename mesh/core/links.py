@@ -113,7 +113,9 @@ class Links:
         parts.spaces.fetches.lost(link.peer)
         parts.spaces.holders.lost(link.peer)
         if link.is_on_demand:
-            parts.delivery.lost(link, was_evicted=False)
+            # The peer that closed a released link may have sent a request over relays, which has overtaken the close.
+            was_released = cause == "closed" and self.on_demand.cache.is_releasing(link.peer)
+            parts.delivery.lost(link, was_evicted=was_released)
             return
         self._leave_overlay(link.peer, cause)
         # After an eviction the peer still runs, so other members can relay to it.

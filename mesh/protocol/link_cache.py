@@ -59,6 +59,10 @@ class LinkCache:
         link = self.links[peer]
         return not (link.is_checking or link.is_releasing)
 
+    def is_releasing(self, peer: NodeId) -> bool:
+        """Whether the link is about to be closed by agreement."""
+        return peer in self.links and self.links[peer].is_releasing
+
     def is_silent(self, peer: NodeId) -> bool:
         """Whether nothing has arrived for twice ``QUIET_TICKS``, so that the other end may have closed the link."""
         return self._now - self.links[peer].heard >= 2 * QUIET_TICKS

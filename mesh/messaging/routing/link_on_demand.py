@@ -151,7 +151,9 @@ class LinkOnDemand:
         """Answer a peer that proposes to close its link: close it, or send ``Retain`` if this node still needs it."""
         if peer in self.cache.links:
             is_needed = peer in _peers_of(self.users + self.holders) or self._is_sending(peer)
-            self._perform(self.cache.on_release(peer, is_needed=is_needed))
+            # This node's ``Neighbour`` may have crossed the ``Release``. The peer then sends on the link again.
+            is_promoting = self._dialer.is_wanted(peer)
+            self._perform(self.cache.on_release(peer, is_needed=is_needed or is_promoting))
 
     def _on_retain(self, peer: NodeId, message: Retain) -> None:
         if peer in self.cache.links:

@@ -232,7 +232,7 @@ class Outgoing:
     def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, was_evicted: bool) -> None:
         """Relay or drop the ``frames`` that were still queued in ``lane`` when the link to ``peer`` closed.
 
-        ``was_evicted`` means that the overlay has evicted the link, so ``peer`` still runs. Requests, replies,
+        ``was_evicted`` means that the link was evicted, so ``peer`` still runs. Requests, replies,
         cancellations and plain messages are then relayed, in order. They were never sent, so this causes no duplicates.
         Durable messages and streams notice the loss themselves. Plain messages that cannot be sent are counted as
         dropped.
