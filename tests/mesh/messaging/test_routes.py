@@ -6,14 +6,13 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
 from mesh import AnswerLost, Node, NotReached
 from mesh.core.config import NodeConfig
-from mesh.core.links import Links
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
@@ -22,6 +21,7 @@ from sim.extensions.tasks.scenarios.size import is_one_mesh
 from sim.node import SimNode
 from sim.running import NodeFailed
 from sim.world import World
+from tests import inside
 
 FEW_LINKS = StackConfig(
     hyparview=HyParViewConfig(full_members_max=3, active_min=3, active_max=3, links_max=4),
@@ -84,16 +84,11 @@ def test_a_link_on_demand_is_outside_the_overlay_costs_nothing_while_idle_and_en
         assert cached(one) == cached(other) == 0
 
 
-def ask_while_nodes_join(seed: int, limits: dict[str, int], isolated: set[Links]) -> None:
+def ask_while_nodes_join(seed: int, limits: dict[str, int], isolated: set[str]) -> None:
     """Make 200 requests, all of which must succeed. ``isolated`` collects the nodes that lose all their neighbours."""
-    leave_overlay = Links._leave_overlay
-
-    def leave_and_note(links: Links, *arguments: Any) -> None:
-        leave_overlay(links, *arguments)
-        if not links._neighbours:
-            isolated.add(links)
-
-    with mesh(seed, **limits) as (world, handled), patch.object(Links, "_leave_overlay", leave_and_note):
+    with mesh(seed, **limits) as (world, handled):
+        for each in world.nodes:
+            inside.on_last_neighbour_lost(each.node, partial(isolated.add, each.name))
         rng, calls = world.seed.stream("calls"), []
         for number in range(200):
             one, other = rng.sample(world.nodes, 2)
@@ -109,7 +104,7 @@ def ask_while_nodes_join(seed: int, limits: dict[str, int], isolated: set[Links]
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("limits", [ONE_CACHED, FIVE_OPEN])
 def test_no_request_is_lost_while_links_are_released_evicted_and_refused(seed: int, limits: dict[str, int]) -> None:
-    isolated = set[Links]()
+    isolated = set[str]()
     try:
         ask_while_nodes_join(seed, limits, isolated)
     except NodeFailed as failure:
