@@ -194,7 +194,8 @@ def test_tasks_blobs_and_state_survive_each_change_of_count(tmp_path) -> None:
             nodes.json("put", "word", "tea", "--data", "shop-4")
             blob = nodes.json("blob", "put", SHOP, "--copies", "1", "--data", "shop-3")["ref"]
         with running(1) as process:
-            assert all("handed over;" in read_until(process, "handed over") for _ in range(3))
+            for _ in range(3):
+                assert "handed over;" in read_until(process, "handed over")
         with running(1):
             assert nodes.json("get", "word") == "tea"
             assert nodes.run("blob", "get", blob, "-o", str(tmp_path / "copy")).returncode == 0
