@@ -129,6 +129,8 @@ def test_crashes_cuts_and_the_size_limit_raise_no_alarm(seed: int) -> None:
         for node in nodes:
             world.run_for(1)
             fill(world, node, 1)
+            # A read would write the count of omitted events itself, while the log may exceed its limit.
+            assert world.run_in(node, AuditExtension.of(node.node).log.flush())
         world.run_for(30)
         for node in nodes:
             head, entries = read(world, node)
