@@ -290,6 +290,12 @@ def test_damaged_rows_and_creations_are_refused_or_harmless(seed):
     assert len(outcomes) == 3
 
 
+@pytest.mark.slow
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a forged entry without NOTABLE is not in conflicts()")
+def test_a_forged_row_cannot_hide_its_conflict():
+    test_damaged_rows_and_creations_are_refused_or_harmless(136209)
+
+
 NAN = float("nan")
 EXT = msgspec.msgpack.Ext(1, b"")
 
