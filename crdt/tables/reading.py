@@ -48,7 +48,7 @@ PARTS = "parts"
 CHANGED = "changed"
 FILLED = "filled"
 TRASH = "trash"
-REPEATED = -1  # the ``amount`` in the mark of a part that only repeats the trash mark, for readers of release 0.6
+REPEATED = -1  # the ``amount`` in the mark of a part that only repeats the trash mark; stored data has such marks
 ABSENT: Any = object()  # stands for a missing record or field, since None is a valid value
 SHAPES_CACHED = 256  # most records of a table are created with the same parts
 

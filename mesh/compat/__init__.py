@@ -1,1 +1,0 @@
-"""Backward compatibility with the programs and data of earlier releases."""

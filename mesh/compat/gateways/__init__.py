@@ -1,1 +1,0 @@
-"""Backward compatibility of the gateways with callers of earlier releases. Only the gateway extensions load it."""
