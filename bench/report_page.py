@@ -20,7 +20,7 @@ from typing import Any
 
 import aiohttp
 
-from sim.tools.report import page
+from gossamer.sim.tools.report import page
 
 NODES, MESSAGES, EVENTS, SECONDS = 50, 90_000, 10_000, 60
 PAUSE_MAX_MS = 200.0

@@ -23,9 +23,9 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 from gossamer.bench.table import Line, show
 from gossamer.sim import swarm
-from sim.base.errors import SimError
-from sim.servers.postgres import find_programs
-from sim.servers.scratch import Scratch, unprivileged
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.servers.postgres import find_programs
+from gossamer.sim.servers.scratch import Scratch, unprivileged
 
 SHOP = Path(__file__).parents[1] / "examples" / "shop"
 TURNS = 5

@@ -2,34 +2,38 @@
 # ruff: noqa
 # fmt: off
 
-from crdt.core.clock import (VectorClock)
-from crdt.core.errors import (
+from gossamer.crdt.core.causal import (Op, Store)
+from gossamer.crdt.core.clock import (VectorClock)
+from gossamer.crdt.core.errors import (
     ActorReused, BoundExceeded, CausalBufferFull, ChangeTooLarge, CrdtError, HistoryCut, InvalidBytes, InvalidValue,
     LogClosed, ObjectRemoved, TransactionOpen, TypeClash, UnknownOperation,
 )
-from crdt.core.value import (DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Value)
-from crdt.document import (Document)
-from crdt.engine.change import (CHANGE_BYTES_MAX, Change)
-from crdt.engine.events import (Conflict, Event, fold)
-from crdt.export.restore import (Restored)
-from crdt.tables.change import (FieldChange, RecordChange)
-from crdt.tables.query import (Range)
-from crdt.tables.table import (Table)
-from crdt.types.add_wins_set import (Set)
-from crdt.types.bounded import (Bounded)
-from crdt.types.counter import (Counter)
-from crdt.types.cursor import (Cursor)
-from crdt.types.flag import (Flag, StrictFlag)
-from crdt.types.list import (List)
-from crdt.types.objects import (Map, Objects)
-from crdt.types.register import (Multi, Register)
-from crdt.types.remove_wins_set import (StrictSet)
-from crdt.types.text import (Text)
+from gossamer.crdt.core.value import (DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Value)
+from gossamer.crdt.document import (Document)
+from gossamer.crdt.engine.change import (CHANGE_BYTES_MAX, Change, Item)
+from gossamer.crdt.engine.events import (Conflict, Event, fold)
+from gossamer.crdt.engine.writer import (Transaction)
+from gossamer.crdt.export.restore import (Restored)
+from gossamer.crdt.tables.change import (FieldChange, RecordChange)
+from gossamer.crdt.tables.query import (Range)
+from gossamer.crdt.tables.table import (Table)
+from gossamer.crdt.types.add_wins_set import (Set)
+from gossamer.crdt.types.bounded import (Bounded)
+from gossamer.crdt.types.counter import (Counter)
+from gossamer.crdt.types.cursor import (Cursor)
+from gossamer.crdt.types.flag import (Flag, StrictFlag)
+from gossamer.crdt.types.handle import (Handle)
+from gossamer.crdt.types.list import (List)
+from gossamer.crdt.types.objects import (Map, Objects)
+from gossamer.crdt.types.register import (Multi, Register)
+from gossamer.crdt.types.remove_wins_set import (StrictSet)
+from gossamer.crdt.types.text import (Text)
 
 __all__ = [
     "ActorReused", "BoundExceeded", "Bounded", "CHANGE_BYTES_MAX", "CausalBufferFull", "Change", "ChangeTooLarge",
-    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "FieldChange", "Flag", "HistoryCut",
-    "InvalidBytes", "InvalidValue", "KEY_BYTES_MAX", "List", "LogClosed", "Map", "Multi", "ObjectRemoved", "Objects",
-    "Range", "RecordChange", "Register", "Restored", "Set", "StrictFlag", "StrictSet", "Table", "Text",
-    "TransactionOpen", "TypeClash", "UnknownOperation", "VALUE_BYTES_MAX", "Value", "VectorClock", "fold",
+    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "FieldChange", "Flag", "Handle",
+    "HistoryCut", "InvalidBytes", "InvalidValue", "Item", "KEY_BYTES_MAX", "List", "LogClosed", "Map", "Multi",
+    "ObjectRemoved", "Objects", "Op", "Range", "RecordChange", "Register", "Restored", "Set", "Store", "StrictFlag",
+    "StrictSet", "Table", "Text", "Transaction", "TransactionOpen", "TypeClash", "UnknownOperation", "VALUE_BYTES_MAX",
+    "Value", "VectorClock", "fold",
 ]

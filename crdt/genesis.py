@@ -16,10 +16,10 @@ from typing import Any
 
 from msgspec.msgpack import Ext
 
-from crdt.core.actors import GENESIS
-from crdt.core.errors import InvalidValue
-from crdt.core.path import SHORT_KEY
-from crdt.core.value import (
+from gossamer.crdt.core.actors import GENESIS
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.value import (
     DEPTH_MAX,
     INT_MAX,
     INT_MIN,
@@ -32,11 +32,11 @@ from crdt.core.value import (
     pack_unchecked,
     sorted_keys,
 )
-from crdt.types.counter import AMOUNT_MAX, Counter
-from crdt.types.handle import Handle
-from crdt.types.list import List
-from crdt.types.objects import Map, Objects
-from crdt.types.text import CHUNK, Text
+from gossamer.crdt.types.counter import AMOUNT_MAX, Counter
+from gossamer.crdt.types.handle import Handle
+from gossamer.crdt.types.list import List
+from gossamer.crdt.types.objects import Map, Objects
+from gossamer.crdt.types.text import CHUNK, Text
 
 # An integer beyond 64 bits is written as a counter, in increments of ``AMOUNT_MAX``. This limits their number in one
 # document, since writing a huge integer would otherwise never finish.

@@ -2,16 +2,12 @@
 
 from importlib import import_module
 
-from gossamer.shadowing import require_ours
-
-require_ours("mesh", "crdt")
-
-from mesh.cli import __main__ as cli
+from gossamer.mesh.cli import __main__ as cli
 
 
 def add_bench() -> None:
     """Register ``gossamer bench``. The benchmarks use the public API, so ``mesh`` cannot import them."""
-    from mesh.cli.commands.root import gossamer
+    from gossamer.mesh.cli.commands.root import gossamer
 
     summary = "Run benchmarks on this machine, and compare each result with a baseline."
     gossamer.add_lazy("bench", summary, lambda: import_module("gossamer.bench.cli").command)

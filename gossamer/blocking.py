@@ -5,15 +5,12 @@ task that is a plain ``def``."""
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from mesh.blocking_types import *  # noqa: F403
+    from gossamer.mesh.blocking_types import *  # noqa: F403
 else:
 
     def __getattr__(name):
         import gossamer
-        from gossamer.shadowing import require_ours
-
-        require_ours("mesh", "crdt")
-        from mesh.core.blocking import blocking_class, is_loop_bound
+        from gossamer.mesh.core.blocking import blocking_class, is_loop_bound
 
         cls = getattr(gossamer, name.removeprefix("Blocking"), None) if name.startswith("Blocking") else None
         if not isinstance(cls, type) or not is_loop_bound(cls):

@@ -4,14 +4,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
 
-from gossamer.shadowing import require_ours
-
 
 @contextmanager
 def importing_extra(name: str) -> Iterator[None]:
     """Wrap the imports of ``gossamer.NAME`` to report a missing extra. Its extension and extra are also ``name``."""
-    require_ours("mesh", "crdt")
-    import_module("mesh.base.extensions").require(name, f"gossamer.{name}")
+    import_module("gossamer.mesh.base.extensions").require(name, f"gossamer.{name}")
     try:
         yield
     except ModuleNotFoundError as missing:

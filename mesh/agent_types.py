@@ -1,5 +1,5 @@
 """Exports ``Agent``. The stub ``agent_types.pyi`` adds the type of ``agent.node``, which avoids an import cycle."""
 
-from mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.agent import Agent
 
 __all__ = ["Agent"]

@@ -1,5 +1,5 @@
-from mesh.extensions.agents import agent
-from mesh.node import Node
+from gossamer.mesh.extensions.agents import agent
+from gossamer.mesh.node import Node
 
 class Agent(agent.Agent):
     @property

@@ -1,8 +1,8 @@
 """The types of a node and a client in their blocking form. Type checkers read the generated stub beside this file."""
 
-from mesh.client import Client
-from mesh.core.blocking import blocking_class
-from mesh.node import Node
+from gossamer.mesh.client import Client
+from gossamer.mesh.core.blocking import blocking_class
+from gossamer.mesh.node import Node
 
 BlockingClient = blocking_class(Client)
 """The client that ``with Client(…) as client`` and ``Client(…).blocking()`` give to a program without asyncio.

@@ -13,93 +13,93 @@ from collections.abc import Mapping
 from collections.abc import Sequence
 from collections.abc import ValuesView
 from contextlib import AbstractContextManager
-from crdt.core.event import Event
-from crdt.core.value import Value
-from crdt.engine.events import Conflict
-from crdt.export.restore import Restored
-from crdt.tables.change import FieldChange
-from crdt.tables.change import Record as Record_
-from crdt.tables.change import RecordChange
-from crdt.tables.table import Other
-from crdt.tables.table import Record
-from crdt.types.add_wins_set import Set
-from crdt.types.bounded import Bounded
-from crdt.types.counter import Counter
-from crdt.types.flag import Flag
-from crdt.types.handle import Handle
-from crdt.types.list import List
-from crdt.types.objects import Map
-from crdt.types.register import Multi
-from crdt.types.register import Register
-from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
-from mesh.agent_types import Agent
-from mesh.base.type_variables import Result
-from mesh.client import Row
-from mesh.control.client.blocking_table import Other as Other__
-from mesh.control.client.sql import T as T_________
-from mesh.control.client.table import ClientTable
-from mesh.control.client.table import Other as Other_
-from mesh.core.handles import T as T__
-from mesh.core.membership import Member
-from mesh.core.messenger import MessageHandlerT
-from mesh.core.messenger import RequestHandlerT
-from mesh.core.messenger import T as T_
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.pools import Pool
-from mesh.extensions.agents.records import AgentRecord
-from mesh.extensions.archive.history import ArchiveList
-from mesh.extensions.backup.file import Backup
-from mesh.extensions.blobs.blobs import BlobRef
-from mesh.extensions.blobs.blobs import Data
-from mesh.extensions.brokers.broker import Broker
-from mesh.extensions.brokers.flow import RouteCounts
-from mesh.extensions.consensus.group.status import Voter
-from mesh.extensions.consensus.group.status import VoterGroup
-from mesh.extensions.consensus.recipes.keys import KeyEntry
-from mesh.extensions.consensus.recipes.keys import KeyList
-from mesh.extensions.consensus.recipes.lease import Lease
-from mesh.extensions.consensus.recipes.lock import Holder
-from mesh.extensions.consensus.recipes.lock import T as T____
-from mesh.extensions.consensus.recipes.watch import KeyChange
-from mesh.extensions.gateway.backends.base import Backend
-from mesh.extensions.gateway.backends.base import Message
-from mesh.extensions.gateway.backends.base import Reply
-from mesh.extensions.namespaces.namespace import T as T________
-from mesh.extensions.tasks.api.handle import OnRead
-from mesh.extensions.tasks.api.handle import T as T___
-from mesh.extensions.tasks.execution.context import ChildOptions
-from mesh.extensions.tasks.execution.context import T as T___________
-from mesh.extensions.tasks.execution.step_options import P
-from mesh.extensions.tasks.execution.step_options import T as T__________
-from mesh.extensions.tasks.journal.entries import Priority
-from mesh.extensions.tasks.journal.head import State
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.status import TaskEvent
-from mesh.extensions.tasks.store.listing import TaskList
-from mesh.messaging.calls.hooks import Hook
-from mesh.messaging.content.part import Part
-from mesh.messaging.content.trace import Cause
-from mesh.messaging.durable.message import DeadLetter
-from mesh.messaging.durable.message import PendingLetter
-from mesh.messaging.topics.publisher import OnFull
-from mesh.messaging.topics.subscription import Chunk
-from mesh.messaging.topics.subscription import TopicMessage
-from mesh.node import A
-from mesh.node import Node
-from mesh.protocol.facts import Fact
-from mesh.protocol.joining import JoinState
-from mesh.shared_methods import T
-from mesh.state.listener import ValueChange
-from mesh.state.members.quorum import Level
-from mesh.state.replica.logs.rejected_writes import LostWrite
-from mesh.state.space import T as T_____
-from mesh.state.sql import T as T_______
-from mesh.state.store import Default
-from mesh.state.store import T as T______
-from mesh.transport.identity import NodeId
-from mesh.trust.principal import Principal
+from gossamer.crdt.core.event import Event
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.events import Conflict
+from gossamer.crdt.export.restore import Restored
+from gossamer.crdt.tables.change import FieldChange
+from gossamer.crdt.tables.change import Record as Record_
+from gossamer.crdt.tables.change import RecordChange
+from gossamer.crdt.tables.table import Other
+from gossamer.crdt.tables.table import Record
+from gossamer.crdt.types.add_wins_set import Set
+from gossamer.crdt.types.bounded import Bounded
+from gossamer.crdt.types.counter import Counter
+from gossamer.crdt.types.flag import Flag
+from gossamer.crdt.types.handle import Handle
+from gossamer.crdt.types.list import List
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.register import Multi
+from gossamer.crdt.types.register import Register
+from gossamer.crdt.types.text import Text
+from gossamer.mesh.agent_types import Agent
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.client import Row
+from gossamer.mesh.control.client.blocking_table import Other as Other__
+from gossamer.mesh.control.client.sql import T as T_________
+from gossamer.mesh.control.client.table import ClientTable
+from gossamer.mesh.control.client.table import Other as Other_
+from gossamer.mesh.core.handles import T as T__
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.core.messenger import MessageHandlerT
+from gossamer.mesh.core.messenger import RequestHandlerT
+from gossamer.mesh.core.messenger import T as T_
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.pools import Pool
+from gossamer.mesh.extensions.agents.records import AgentRecord
+from gossamer.mesh.extensions.archive.history import ArchiveList
+from gossamer.mesh.extensions.backup.file import Backup
+from gossamer.mesh.extensions.blobs.blobs import BlobRef
+from gossamer.mesh.extensions.blobs.blobs import Data
+from gossamer.mesh.extensions.brokers.broker import Broker
+from gossamer.mesh.extensions.brokers.flow import RouteCounts
+from gossamer.mesh.extensions.consensus.group.status import Voter
+from gossamer.mesh.extensions.consensus.group.status import VoterGroup
+from gossamer.mesh.extensions.consensus.recipes.keys import KeyEntry
+from gossamer.mesh.extensions.consensus.recipes.keys import KeyList
+from gossamer.mesh.extensions.consensus.recipes.lease import Lease
+from gossamer.mesh.extensions.consensus.recipes.lock import Holder
+from gossamer.mesh.extensions.consensus.recipes.lock import T as T____
+from gossamer.mesh.extensions.consensus.recipes.watch import KeyChange
+from gossamer.mesh.extensions.gateway.backends.base import Backend
+from gossamer.mesh.extensions.gateway.backends.base import Message
+from gossamer.mesh.extensions.gateway.backends.base import Reply
+from gossamer.mesh.extensions.namespaces.namespace import T as T________
+from gossamer.mesh.extensions.tasks.api.handle import OnRead
+from gossamer.mesh.extensions.tasks.api.handle import T as T___
+from gossamer.mesh.extensions.tasks.execution.context import ChildOptions
+from gossamer.mesh.extensions.tasks.execution.context import T as T___________
+from gossamer.mesh.extensions.tasks.execution.step_options import P
+from gossamer.mesh.extensions.tasks.execution.step_options import T as T__________
+from gossamer.mesh.extensions.tasks.journal.entries import Priority
+from gossamer.mesh.extensions.tasks.journal.head import State
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.status import TaskEvent
+from gossamer.mesh.extensions.tasks.store.listing import TaskList
+from gossamer.mesh.messaging.calls.hooks import Hook
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.mesh.messaging.content.trace import Cause
+from gossamer.mesh.messaging.durable.message import DeadLetter
+from gossamer.mesh.messaging.durable.message import PendingLetter
+from gossamer.mesh.messaging.topics.publisher import OnFull
+from gossamer.mesh.messaging.topics.subscription import Chunk
+from gossamer.mesh.messaging.topics.subscription import TopicMessage
+from gossamer.mesh.node import A
+from gossamer.mesh.node import Node
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.joining import JoinState
+from gossamer.mesh.shared_methods import T
+from gossamer.mesh.state.listener import ValueChange
+from gossamer.mesh.state.members.quorum import Level
+from gossamer.mesh.state.replica.logs.rejected_writes import LostWrite
+from gossamer.mesh.state.space import T as T_____
+from gossamer.mesh.state.sql import T as T_______
+from gossamer.mesh.state.store import Default
+from gossamer.mesh.state.store import T as T______
+from gossamer.mesh.trust.principal import Principal
+from gossamer.transport.identity import NodeId
 from os import PathLike
 from pathlib import Path
 from ssl import SSLContext
@@ -369,9 +369,7 @@ class BlockingNode:
     def wait_for_members(self, count: int, timeout: float | timedelta | None = None) -> builtins.list[Member]: ...
     def retire(self, member: NodeId | str) -> None: ...
     def events(self) -> Iterator[Fact]: ...
-    def observe(
-        self, callback: Callable[[Fact], None] | None = None, **old: Callable[[Fact], None]
-    ) -> Callable[[], None]: ...
+    def observe(self, callback: Callable[[Fact], None]) -> Callable[[], None]: ...
     def explain(self) -> builtins.list[dict[str, Any]]: ...
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None: ...
     def chaos_heal(self) -> None: ...
@@ -470,20 +468,7 @@ class BlockingNode:
     def multi_value(self, key: str) -> BlockingMulti: ...
     def set(self, key: str, *, remove_wins: bool = False) -> BlockingSet: ...
     def flag(self, key: str, *, disable_wins: bool = False) -> BlockingFlag: ...
-    @overload
     def map(self, key: str) -> BlockingMap: ...
-    @overload
-    def map(
-        self,
-        key: str,
-        items: Iterable[Any],
-        *,
-        batch: int | None = None,
-        timeout: float | None = ...,
-        retries: int = 3,
-        namespace: str = "default",
-        progress: Callable[[int, int], object] | None = None,
-    ) -> builtins.list[Any]: ...
     def table(
         self,
         key: str,

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from mesh.control import node_requests
-from mesh.control.client.local_node import Admission
-from mesh.control.socket_extension import ControlSocket
-from mesh.core.extension import Extension
-from mesh.core.known_addresses import Known
-from mesh.core.runtime import Runtime
-from mesh.node import Node
-from mesh.state.replica.logs.secret_change import without_secret
-from mesh.transport.base import Storage
-from mesh.transport.identity import Mesh
+from gossamer.mesh.control import node_requests
+from gossamer.mesh.control.client.local_node import Admission
+from gossamer.mesh.control.socket_extension import ControlSocket
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.core.known_addresses import Known
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.node import Node
+from gossamer.mesh.state.replica.logs.secret_change import without_secret
+from gossamer.transport.base import Storage
+from gossamer.transport.identity import Mesh
 
 
 class HostedNode(Node):

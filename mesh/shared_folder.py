@@ -18,25 +18,25 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import DataOfAnotherMesh
-from mesh.base.pinned_path import PinnedPath
-from mesh.base.secret_file import given_secret
-from mesh.base.simulated_process import SIMULATED
-from mesh.control.client import folder_locks
-from mesh.control.client.background import IMPORTING, PerProcess, SharedThread
-from mesh.control.client.errors import MeshUnreachable
-from mesh.control.client.failover import Memory
-from mesh.control.client.folder_connection import FolderConnection
-from mesh.control.client.local_node import Admission, ask_directory
-from mesh.core.blocking import Blocking
-from mesh.transport.base import Env, StorageInUse
-from mesh.transport.mesh_keys import admission, spelled
-from mesh.transport.offload import offloaded
-from mesh.transport.runtime.process_forks import keep
-from mesh.transport.system.program_end import is_exit_delayed
+from gossamer.mesh.base.errors import DataOfAnotherMesh
+from gossamer.mesh.base.pinned_path import PinnedPath
+from gossamer.mesh.base.secret_file import given_secret
+from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.mesh.control.client import folder_locks
+from gossamer.mesh.control.client.background import IMPORTING, PerProcess, SharedThread
+from gossamer.mesh.control.client.errors import MeshUnreachable
+from gossamer.mesh.control.client.failover import Memory
+from gossamer.mesh.control.client.folder_connection import FolderConnection
+from gossamer.mesh.control.client.local_node import Admission, ask_directory
+from gossamer.mesh.core.blocking import Blocking
+from gossamer.transport.base import Env, StorageInUse
+from gossamer.transport.mesh_keys import admission, spelled
+from gossamer.transport.offload import offloaded
+from gossamer.transport.runtime.process_forks import keep
+from gossamer.transport.system.program_end import is_exit_delayed
 
 if TYPE_CHECKING:
-    from mesh.hosted_node import HostedNode
+    from gossamer.mesh.hosted_node import HostedNode
 
 # A client that lives this long imports the node, so that a takeover need not. A short command has ended by then.
 STANDBY_AFTER_S = 0.5
@@ -243,13 +243,13 @@ class SharedFolder:
 
 def _import_node() -> None:
     with IMPORTING:
-        import_module("mesh.hosted_node")
-        import_module("mesh.transport.network.listener")  # with aiohttp, which the start would import
+        import_module("gossamer.mesh.hosted_node")
+        import_module("gossamer.transport.network.listener")  # with aiohttp, which the start would import
 
 
 def _new_node(data: str | PathLike[str], options: Mapping[str, Any]) -> HostedNode:
     with IMPORTING:
-        from mesh.hosted_node import HostedNode
+        from gossamer.mesh.hosted_node import HostedNode
 
     return HostedNode(data=data, **options)
 

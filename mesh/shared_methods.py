@@ -8,23 +8,23 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from mesh.base.durations import CALL_S, to_seconds
+from gossamer.mesh.base.durations import CALL_S, to_seconds
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.caller import Answers
-    from mesh.extensions.agents.client import RemoteAgents
-    from mesh.extensions.agents.conversation import Conversation
-    from mesh.extensions.agents.extension import AgentsExtension
-    from mesh.extensions.agents.records import AgentRecord
-    from mesh.extensions.consensus.recipes.keys import KeyValues
-    from mesh.extensions.consensus.recipes.lease import Service
-    from mesh.extensions.consensus.recipes.lock import Lock
-    from mesh.extensions.tasks.api.handle import TaskHandle
-    from mesh.extensions.tasks.client import RemoteTasks
-    from mesh.extensions.tasks.engine import Engine
-    from mesh.extensions.tasks.journal.entries import Priority
-    from mesh.extensions.tasks.journal.head import State
-    from mesh.extensions.tasks.store.listing import TaskList
+    from gossamer.mesh.extensions.agents.caller import Answers
+    from gossamer.mesh.extensions.agents.client import RemoteAgents
+    from gossamer.mesh.extensions.agents.conversation import Conversation
+    from gossamer.mesh.extensions.agents.extension import AgentsExtension
+    from gossamer.mesh.extensions.agents.records import AgentRecord
+    from gossamer.mesh.extensions.consensus.recipes.keys import KeyValues
+    from gossamer.mesh.extensions.consensus.recipes.lease import Service
+    from gossamer.mesh.extensions.consensus.recipes.lock import Lock
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.client import RemoteTasks
+    from gossamer.mesh.extensions.tasks.engine import Engine
+    from gossamer.mesh.extensions.tasks.journal.entries import Priority
+    from gossamer.mesh.extensions.tasks.journal.head import State
+    from gossamer.mesh.extensions.tasks.store.listing import TaskList
 
 T = TypeVar("T")
 
@@ -251,8 +251,8 @@ class Work:
         value: Any,
     ) -> Lock:  # fmt: skip
         service = self._consensus(kind)
-        from mesh.extensions.agents.waiting import current_holder
-        from mesh.extensions.consensus.recipes.lock import Lock
+        from gossamer.mesh.extensions.agents.waiting import current_holder
+        from gossamer.mesh.extensions.consensus.recipes.lock import Lock
 
         return Lock(service, kind, name, ttl, timeout, value, current_holder)
 
@@ -263,6 +263,6 @@ class Work:
         each call waits for a majority.
         """
         service = self._consensus("kv")
-        from mesh.extensions.consensus.recipes.keys import KeyValues
+        from gossamer.mesh.extensions.consensus.recipes.keys import KeyValues
 
         return KeyValues(service, name, values, timeout)

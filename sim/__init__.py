@@ -1,41 +1,46 @@
 """The simulator: real nodes in virtual time, with a network, disks and clocks that follow a seed.
 
-Programs import from ``gossamer.sim``.
+Start with ``World``, which runs nodes and injects faults. ``@scenario`` turns a function into a test that can be
+replayed from its seed. ``schedules`` needs the package ``hypothesis``.
 """
 
-from typing import TYPE_CHECKING
+from importlib.util import find_spec
 
-from crdt.core.name_table import NameTable
-from sim.base.errors import Deadlock, Gone, Livelock, NotSimulated, SimError
-from sim.base.faults import Fault
-from sim.convergence import check_clocks, converged
-from sim.host import Host
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.world import NeverFired, NodeFailed, NotReached, World
+from gossamer.crdt.core.name_table import NameTable
 
-__all__ = [
-    "Deadlock",
-    "Fault",
-    "Gone",
-    "Host",
-    "Livelock",
-    "NeverFired",
-    "NodeFailed",
-    "NotReached",
-    "NotSimulated",
-    "SimError",
-    "SimNode",
-    "Survived",
-    "World",
-    "check_clocks",
-    "converged",
-    "scenario",
-    "survives",
-]
+# Imported here, or the module of the same name would take the place of the function.
+from gossamer.sim.scenario import scenario as scenario
 
-if TYPE_CHECKING:
-    from sim.extensions.tasks.endurance import Survived, survives
-else:
-    _NAMES = {"sim.extensions.tasks.endurance": "Survived survives"}
-    __getattr__ = NameTable(globals(), _NAMES, extensions="mesh.base.extensions").load
+# The names, by their module. Type checkers read ``__init__.pyi``, which ``python -m tests.stubs`` generates.
+_NAMES = {
+    "gossamer.mesh.base.messages": "LinkMessage",
+    "gossamer.sim.base.errors": "Deadlock Gone Livelock NotSimulated SimError",
+    "gossamer.sim.base.faults": "Fault Rule",
+    "gossamer.sim.base.plan": "Broke Plan Planned",
+    "gossamer.sim.base.seed": "Seed Source",
+    "gossamer.sim.base.shapes": "Shape bridge ring",
+    "gossamer.sim.chaos.byzantine": "corrupt",
+    "gossamer.sim.chaos.crash_points": "arm",
+    "gossamer.sim.chaos.draws": "draw_plan",
+    "gossamer.sim.chaos.nemesis": "Nemesis",
+    "gossamer.sim.chaos.strategies": "schedules",
+    "gossamer.sim.chaos.versions": "newer older",
+    "gossamer.sim.checkers.linearizability": "Answer Operation linearizable",
+    "gossamer.sim.convergence": "check_clocks converged everybody_sees_everybody",
+    "gossamer.sim.extensions.tasks.endurance": "Survived survives",
+    "gossamer.sim.host": "Host",
+    "gossamer.sim.loop.loop": "SimLoop",
+    "gossamer.sim.machine.ambient": "Logged",
+    "gossamer.sim.machine.machine": "Process",
+    "gossamer.sim.machine.network": "Network",
+    "gossamer.sim.node": "SimNode",
+    "gossamer.sim.scenario": "scenario",
+    "gossamer.sim.servers.postgres": "Postgres",
+    "gossamer.sim.servers.redis": "Redis",
+    "gossamer.sim.tools.swarm": "SwarmResult=Result swarm",
+    "gossamer.sim.world": "NeverFired NodeFailed NotReached World",
+}
+_TABLE = NameTable(globals(), _NAMES, extensions="gossamer.mesh.base.extensions")
+__all__ = [name for name in _TABLE.installed_names() if name != "schedules" or find_spec("hypothesis")]
+__getattr__ = _TABLE.load
+__dir__ = _TABLE.all_names

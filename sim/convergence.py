@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from mesh.core.handles import _is_listed
-from sim.base.verdict import Violated
+from gossamer.mesh.core.handles import _is_listed
+from gossamer.sim.base.verdict import Violated
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 
 class Diverged(Violated):

@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from mesh.transport.base import MILLISECOND, SECOND
-from sim.base.faults import Fault
-from sim.extensions import modules_named
-from sim.loop.agenda import SHORT_NS, Mark, jump, read_agenda
-from sim.loop.loop import FOR_EVER
-from sim.process.scheduler import Scheduler
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.extensions import modules_named
+from gossamer.sim.loop.agenda import SHORT_NS, Mark, jump, read_agenda
+from gossamer.sim.loop.loop import FOR_EVER
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.transport.base import MILLISECOND, SECOND
 
 if TYPE_CHECKING:
-    from mesh.core.runtime import Runtime
+    from gossamer.mesh.core.runtime import Runtime
 
 QUIET_NS = 60 * SECOND  # longer than the retries and back-offs that follow from any work
 CHECK_EVERY_NS = 5 * SECOND
@@ -134,7 +134,7 @@ def _runtimes(marks: Sequence[Mark]) -> list[Runtime]:
     The world does not know every ``Node`` that a program creates. But each has an upkeep timer whose ``due_in`` is a
     method of its runtime.
     """
-    from mesh.core.runtime import Runtime  # late, as a world need not have a mesh
+    from gossamer.mesh.core.runtime import Runtime  # late, as a world need not have a mesh
 
     owners = (getattr(mark.due_in, "__self__", None) for mark in marks)
     return sorted((owner for owner in owners if isinstance(owner, Runtime)), key=lambda runtime: runtime.identity.id)

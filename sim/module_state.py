@@ -9,7 +9,7 @@ from itertools import chain, islice
 from types import FunctionType, ModuleType
 from typing import Any
 
-from sim.base.place import is_of_library
+from gossamer.sim.base.place import is_of_library
 
 VALUES_MAX = 2000  # how many values nested in one global are compared, breadth first
 

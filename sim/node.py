@@ -7,20 +7,20 @@ import itertools
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Generic, Literal, Protocol
 
-from mesh.base.simulated_process import SIMULATED, WORLD_SECRET
-from mesh.transport.identity import Suite
-from sim.base.faults import Fault, Overrides
-from sim.base.occurrence import OWNER
-from sim.base.seed import Source, chance, exponential
-from sim.loop.loop import SimLoop
-from sim.machine.ambient import Ambient
-from sim.machine.env import OwnEnv, SimEnv, settle_disk
-from sim.machine.machine import Machine, Process
-from sim.machine.network import Network
-from sim.machine.storage import Fate, SimStorage
-from sim.process.libraries import adapt_libraries
-from sim.process.scheduler import Scheduler
-from sim.program import Factory, P, detach_agents
+from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
+from gossamer.sim.base.faults import Fault, Overrides
+from gossamer.sim.base.occurrence import OWNER
+from gossamer.sim.base.seed import Source, chance, exponential
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.ambient import Ambient
+from gossamer.sim.machine.env import OwnEnv, SimEnv, settle_disk
+from gossamer.sim.machine.machine import Machine, Process
+from gossamer.sim.machine.network import Network
+from gossamer.sim.machine.storage import Fate, SimStorage
+from gossamer.sim.process.libraries import adapt_libraries
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.program import Factory, P, detach_agents
+from gossamer.transport.identity import Suite
 
 Disks = Literal["drawn", "kept", "lost", "torn", "wiped", "replaced"]
 DiskFate = Literal["wiped", "replaced", "lying", "rotted", "dead"]

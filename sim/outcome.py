@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from mesh.core.diagnosis import counted
-from sim.base.assertions import describe_failure
-from sim.base.place import line_of
-from sim.base.plan import Broke, Plan
-from sim.postmortem import ProgramState, format_states
-from sim.remarks import kinds_in_effect, logged_lines
-from sim.world import World
+from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.base.assertions import describe_failure
+from gossamer.sim.base.place import line_of
+from gossamer.sim.base.plan import Broke, Plan
+from gossamer.sim.postmortem import ProgramState, format_states
+from gossamer.sim.remarks import kinds_in_effect, logged_lines
+from gossamer.sim.world import World
 
 
 @dataclass(frozen=True)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from mesh.base.escaping import escape
-from sim.base.errors import Deadlock
-from sim.base.place import suspects_among
-from sim.host import Host
-from sim.node import SimNode
-from sim.process.scheduler import Scheduler
-from sim.process.stacks import describe_stacks
-from sim.running import NotReached
-from sim.trouble import NeverFired
+from gossamer.mesh.base.escaping import escape
+from gossamer.sim.base.errors import Deadlock
+from gossamer.sim.base.place import suspects_among
+from gossamer.sim.host import Host
+from gossamer.sim.node import SimNode
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stacks import describe_stacks
+from gossamer.sim.running import NotReached
+from gossamer.sim.trouble import NeverFired
 
 
 class ProgramState(NamedTuple):

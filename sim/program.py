@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
 
-from sim.extensions import modules_named
+from gossamer.sim.extensions import modules_named
 
 
 class Program(Protocol):
@@ -19,7 +19,7 @@ class Program(Protocol):
 def _is_node(program: object) -> bool:
     if not hasattr(program, "_runtime"):
         return False
-    from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
+    from gossamer.mesh.node import Node  # late: ``sim`` is imported by programs that have no mesh in them
 
     return isinstance(program, Node)
 
@@ -53,7 +53,7 @@ Factory: TypeAlias = Callable[..., Any]
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    from mesh import Node
+    from gossamer.mesh.node import Node
 
     P = TypeVar("P", default=Node)  # the type of a world's program
     Q = TypeVar("Q")

@@ -6,10 +6,10 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from sim.base.faults import Fault
-from sim.machine.ambient import Logged
-from sim.node import SimNode
-from sim.program import app_of
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.machine.ambient import Logged
+from gossamer.sim.node import SimNode
+from gossamer.sim.program import app_of
 
 RECENT: deque[str] = deque(maxlen=100)  # the remarks of the last worlds, which the pytest plugin shows
 RECENT_FAULTS: deque[tuple[str, ...]] = deque(maxlen=100)  # the same for the faults of isolated worlds

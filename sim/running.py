@@ -12,18 +12,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from mesh.transport.base import SECOND
-from mesh.transport.tasks import awaiting_frames
-from sim.base.errors import Deadlock, SimError
-from sim.base.interrupts import interruptible
-from sim.base.plan import Demand, Plan
-from sim.idle import IdleSkipper
-from sim.loop.loop import SimLoop
-from sim.machine.ambient import REPLACEMENTS, Ambient
-from sim.machine.machine import Process
-from sim.node import SimNode
-from sim.process.scheduler import Scheduler
-from sim.process.streams import ReplacedStreams
+from gossamer.sim.base.errors import Deadlock, SimError
+from gossamer.sim.base.interrupts import interruptible
+from gossamer.sim.base.plan import Demand, Plan
+from gossamer.sim.idle import IdleSkipper
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.ambient import REPLACEMENTS, Ambient
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.node import SimNode
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.streams import ReplacedStreams
+from gossamer.transport.base import SECOND
+from gossamer.transport.tasks import awaiting_frames
 
 T = TypeVar("T")
 

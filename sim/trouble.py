@@ -13,9 +13,9 @@ from functools import partial
 from itertools import combinations
 from typing import Any, Literal, TypeVar
 
-from sim.base import shapes
-from sim.base.errors import SimError
-from sim.base.faults import (
+from gossamer.sim.base import shapes
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.base.faults import (
     Bandwidth,
     Clog,
     Duplicates,
@@ -28,12 +28,12 @@ from sim.base.faults import (
     Partition,
     Rule,
 )
-from sim.base.plan import Plan, Planned
-from sim.base.seed import Seed, Source, chance
-from sim.machine.network import Network
-from sim.machine.stream import SimConduit
-from sim.node import SimNode
-from sim.sockets.loop import KernelLoop
+from gossamer.sim.base.plan import Plan, Planned
+from gossamer.sim.base.seed import Seed, Source, chance
+from gossamer.sim.machine.network import Network
+from gossamer.sim.machine.stream import SimConduit
+from gossamer.sim.node import SimNode
+from gossamer.sim.sockets.loop import KernelLoop
 
 F = TypeVar("F", bound=Fault)
 

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from crdt.core.blocks import BlockCache
+from gossamer.crdt.core.blocks import BlockCache
 from gossamer.pytest_plugin import FAULTS, OUTSIDERS, REMARKS
 from tests import budget, inside, tiers
 from tests.spinning import spins  # noqa: F401 - a fixture of every test
@@ -110,7 +110,7 @@ def no_world_stays_open() -> Iterator[None]:
 
 
 def _open_worlds() -> int:
-    ambient = sys.modules.get("sim.machine.ambient")
+    ambient = sys.modules.get("gossamer.sim.machine.ambient")
     return 0 if ambient is None else inside.users(ambient.REPLACEMENTS)
 
 
@@ -151,27 +151,27 @@ def pytest_runtest_makereport(item: pytest.Item):
 @pytest.fixture
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Maps are paged from four entries on, in blocks of about four, and memory holds two."""
-    monkeypatch.setattr("crdt.engine.paging.PAGED_MIN", 4)
-    monkeypatch.setattr("crdt.engine.paging.MARKS_SCALE", 2)
-    monkeypatch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 4)
-    monkeypatch.setattr("crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
-    monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 0)
-    monkeypatch.setattr("crdt.tables.index.STEP_RECORDS", 3)
-    monkeypatch.setattr("crdt.tables.index.FILLED_RECORDS", 5)
-    monkeypatch.setattr("crdt.tables.index.SEARCHED_BLOCKS", 2)
-    monkeypatch.setattr("crdt.tables.index.REUSED_ROWS", range(4, 250_000))
-    monkeypatch.setattr("crdt.tables.index.WRITTEN_MAX", 6)
-    monkeypatch.setattr("crdt.tables.ids_view.FIRST_IDS", 2)
-    monkeypatch.setattr("crdt.tables.ids_view.IDS_PER_LOOKUP", 2)
-    monkeypatch.setattr("crdt.tables.lookup.FIRST_ROWS", 2)
-    monkeypatch.setattr("crdt.tables.mirror_table.ROWS_TOGETHER", 3)
+    monkeypatch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", 4)
+    monkeypatch.setattr("gossamer.crdt.engine.paging.MARKS_SCALE", 2)
+    monkeypatch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 4)
+    monkeypatch.setattr("gossamer.crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
+    monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", 0)
+    monkeypatch.setattr("gossamer.crdt.tables.index.STEP_RECORDS", 3)
+    monkeypatch.setattr("gossamer.crdt.tables.index.FILLED_RECORDS", 5)
+    monkeypatch.setattr("gossamer.crdt.tables.index.SEARCHED_BLOCKS", 2)
+    monkeypatch.setattr("gossamer.crdt.tables.index.REUSED_ROWS", range(4, 250_000))
+    monkeypatch.setattr("gossamer.crdt.tables.index.WRITTEN_MAX", 6)
+    monkeypatch.setattr("gossamer.crdt.tables.ids_view.FIRST_IDS", 2)
+    monkeypatch.setattr("gossamer.crdt.tables.ids_view.IDS_PER_LOOKUP", 2)
+    monkeypatch.setattr("gossamer.crdt.tables.lookup.FIRST_ROWS", 2)
+    monkeypatch.setattr("gossamer.crdt.tables.mirror_table.ROWS_TOGETHER", 3)
 
 
 @pytest.fixture
 def scanned_fields(monkeypatch: pytest.MonkeyPatch) -> None:
     """Queries store their fields in the mirror from four records on, in batches of five."""
-    monkeypatch.setattr("crdt.tables.scanned_fields.ROWS_MIN", 4)
-    monkeypatch.setattr("crdt.tables.mirror_table.READ_TOGETHER", 5)
+    monkeypatch.setattr("gossamer.crdt.tables.scanned_fields.ROWS_MIN", 4)
+    monkeypatch.setattr("gossamer.crdt.tables.mirror_table.READ_TOGETHER", 5)
 
 
 def _without_room(init):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from random import Random
 
-from mesh.base.messages import (
+from gossamer.mesh.base.messages import (
     Digest,
     Graft,
     Have,
@@ -33,13 +33,13 @@ from mesh.base.messages import (
     Vector,
     Want,
 )
-from mesh.protocol import effects as fx
-from mesh.protocol.effects import Event, Head, Slot
-from mesh.protocol.facts import Fact
-from mesh.protocol.record import decode as decode_record
-from mesh.protocol.stack import StackConfig
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import Identity, NodeId
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.effects import Event, Head, Slot
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.record import decode as decode_record
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import Identity, NodeId
 from tests.core_node import Box, End, QuickSuite
 
 

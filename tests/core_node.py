@@ -7,14 +7,14 @@ from collections.abc import Callable, Hashable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.messages import LinkMessage
-from mesh.base.wire import decode, encode
-from mesh.protocol import effects as fx
-from mesh.protocol.effects import Effect, Event, Head, Slot
-from mesh.protocol.facts import Fact
-from mesh.protocol.stack import Stack, StackConfig
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import Identity, Mesh, NodeId, Origin
+from gossamer.mesh.base.messages import LinkMessage
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.effects import Effect, Event, Head, Slot
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.stack import Stack, StackConfig
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import Identity, Mesh, NodeId, Origin
 
 if TYPE_CHECKING:
     from tests.core_network import Wire

@@ -8,8 +8,8 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from crdt import BoundExceeded, Counter, Document, List, Map, StrictSet, Text, TypeClash
-from crdt.types.objects import Objects
+from gossamer.crdt import BoundExceeded, Counter, Document, List, Map, StrictSet, Text, TypeClash
+from gossamer.crdt.types.objects import Objects
 from tests import inside
 from tests.crdt.oracle import Fresh
 

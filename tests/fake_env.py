@@ -12,9 +12,9 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from random import Random
 from typing import Any, TypeVar
 
-from mesh.transport.base import SECOND, Discovery, Storage, Thread, Transport
-from mesh.transport.identity import ED25519, Suite
-from mesh.transport.spool import Spool, Spools
+from gossamer.transport.base import SECOND, Discovery, Storage, Thread, Transport
+from gossamer.transport.identity import ED25519, Suite
+from gossamer.transport.spool import Spool, Spools
 
 T = TypeVar("T")
 EPOCH_NS = 1_700_000_000 * SECOND  # wall time when the world begins

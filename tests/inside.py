@@ -7,14 +7,14 @@ from collections.abc import Callable
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.records.extension import RecordsExtension
 
 if TYPE_CHECKING:
-    from mesh.base.dispatch import Handled
-    from mesh.base.messages import LinkMessage
-    from mesh.transport.identity import NodeId
+    from gossamer.mesh.base.dispatch import Handled
+    from gossamer.mesh.base.messages import LinkMessage
+    from gossamer.transport.identity import NodeId
 
     class Component(Protocol):
         """Part of a node that handles link messages."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from crdt import ActorReused, Document, Event, LogClosed, fold
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.core.value import canonical
-from crdt.sequence.nested import REVIVED, ListStore
+from gossamer.crdt import ActorReused, Document, Event, LogClosed, fold
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.core.value import canonical
+from gossamer.crdt.sequence.nested import REVIVED, ListStore
 from tests import inside
 
 
@@ -46,9 +46,9 @@ def told(doc: Document, take: Callable[[], list[Event]]) -> list[Event]:
 
 def require_sound(doc: Document) -> None:
     """Every text and list of it is one tree, read in order, with the right counts and no element lost or doubled."""
-    from crdt.sequence import author as authors
-    from crdt.sequence.fugue import in_order
-    from crdt.sequence.sequence import SequenceStore
+    from gossamer.crdt.sequence import author as authors
+    from gossamer.crdt.sequence.fugue import in_order
+    from gossamer.crdt.sequence.sequence import SequenceStore
 
     def look(node: Any) -> None:
         for _, store in node.inside():
@@ -97,7 +97,7 @@ def require_same(docs: list[Document]) -> None:
 
 def state(doc: Document) -> tuple[object, ...]:
     """All there is to compare of a document, what removals left behind included."""
-    from crdt.engine import snapshot
+    from gossamer.crdt.engine import snapshot
 
     raw = snapshot.write(inside.root(doc), doc.actors, inside.clock(doc), 0)
     kept = doc.digest()

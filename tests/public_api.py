@@ -15,11 +15,10 @@ from typing import Any
 
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.yjs", "gossamer.dask")
 EXTRAS = {"gossamer.a2a": "a2a", "gossamer.mcp": "mcp", "gossamer.yjs": "pycrdt", "gossamer.dask": "distributed"}
-PACKAGES = ("crdt", "gossamer", "mesh", "sim", "transport")
 
 
 def is_ours(thing: object) -> bool:
-    return str(getattr(thing, "__module__", "")).partition(".")[0] in PACKAGES
+    return str(getattr(thing, "__module__", "")).partition(".")[0] == "gossamer"
 
 
 @functools.cache

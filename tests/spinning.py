@@ -15,8 +15,8 @@ from unittest.mock import patch
 
 import pytest
 
-from mesh.messaging.calls.hooks import OWN
-from mesh.messaging.calls.requests import Direct
+from gossamer.mesh.messaging.calls.hooks import OWN
+from gossamer.mesh.messaging.calls.requests import Direct
 from tests import inside
 
 PER_SECOND = 30  # bootstrapping a Raft group polls 20 times a second
@@ -70,12 +70,16 @@ def _starts_work(frame: FrameType) -> bool:
     module = frame.f_globals.get("__name__", "")
     if frame.f_code.co_flags & CO_COROUTINE:
         return _is_test(frame) or (module.startswith("mesh.") and _is_test(frame.f_back))
-    return (frame.f_code.co_name in STARTERS or module == "mesh.core.blocking") and _is_test(frame.f_back)
+    return (frame.f_code.co_name in STARTERS or module == "gossamer.mesh.core.blocking") and _is_test(frame.f_back)
 
 
 def _is_test(frame: FrameType | None) -> bool:
     module = "sim" if frame is None else frame.f_globals.get("__name__", "")
-    return module.partition(".")[0] not in NOT_THE_TEST or ".scenarios." in module or module.startswith("sim.clients.")
+    return (
+        module.partition(".")[0] not in NOT_THE_TEST
+        or ".scenarios." in module
+        or module.startswith("gossamer.sim.clients.")
+    )
 
 
 @pytest.fixture(autouse=True)

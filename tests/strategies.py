@@ -10,15 +10,15 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from crdt import (
+from gossamer.crdt import (
     Change,
     Document,
     Event,
     VectorClock,
 )  # fmt: skip
-from crdt.core.path import as_steps
-from crdt.engine.retirement import Barrier
-from crdt.sequence.purge import Purge
+from gossamer.crdt.core.path import as_steps
+from gossamer.crdt.engine.retirement import Barrier
+from gossamer.crdt.sequence.purge import Purge
 from tests import inside
 from tests.crdt.oracle import Operation
 from tests.document_actions import ACTORS, ARGUMENTS, PATHS, Action, actions, perform, random_argument

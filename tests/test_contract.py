@@ -19,9 +19,7 @@ from typing import Any, assert_type
 import pytest
 
 import gossamer
-import mesh
-from crdt import Change, CrdtError, Document, Event, HistoryCut, List, Map, Set, Text, VectorClock
-from mesh import (
+from gossamer import (
     AmbiguousName,
     Member,
     MemberDown,
@@ -36,10 +34,12 @@ from mesh import (
     Space,
     TopicMessage,
     UnknownMember,
+    mesh,
 )
-from mesh.base import errors
-from mesh.protocol import facts
-from sim import World, check_clocks, converged
+from gossamer.crdt import Change, CrdtError, Document, Event, HistoryCut, List, Map, Set, Text, VectorClock
+from gossamer.mesh.base import errors
+from gossamer.mesh.protocol import facts
+from gossamer.sim import World, check_clocks, converged
 from tests.lan.lan import free_ports
 
 SIMULATOR = Path(__file__).parent / "sim" / "test_contract_of_worlds.py"  # the page goes on there

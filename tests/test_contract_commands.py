@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.__main__ import run
+from gossamer.mesh.cli.__main__ import run
 
 # -- commands ----------------------------------------------------------------------------------------------------------
 
@@ -22,7 +22,7 @@ class Up:
     """``gossamer up`` as a real process, and the events it prints."""
 
     def __init__(self, *arguments: str) -> None:
-        command = [sys.executable, "-m", "mesh.cli", "up", "--json", "--no-discovery", *arguments]
+        command = [sys.executable, "-m", "gossamer.mesh.cli", "up", "--json", "--no-discovery", *arguments]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
     def __enter__(self) -> Up:

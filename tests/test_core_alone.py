@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from mesh.base.extensions import INSTALLED, NAMES
+from gossamer.mesh.base.extensions import INSTALLED, NAMES
 from tests.test_docs import ROOT, Reader, environment, readme_without_dask
 
 pytestmark = pytest.mark.posix
@@ -44,8 +44,8 @@ OBSERVED = """
 import asyncio, msgspec
 import mesh.extensions.observe.web.server
 from gossamer import Node
-from mesh.control.requests import decode
-from mesh.core.extension import Extension
+from gossamer.mesh.control.requests import decode
+from gossamer.mesh.core.extension import Extension
 
 async def main():
     async with Node("ann", secret="a secret for tests", listen="127.0.0.1:0", discovery=False) as node:
@@ -78,9 +78,9 @@ $ gossamer leave --data office
 ALL_THAT_IS_LEFT = """
 import gossamer
 from gossamer import Node
-from mesh.base.extensions import INSTALLED
-from mesh.cli.__main__ import run
-from sim.scenario import shipped
+from gossamer.mesh.base.extensions import INSTALLED
+from gossamer.mesh.cli.__main__ import run
+from gossamer.sim.scenario import shipped
 
 with Node(listen="127.0.0.1:0", discovery=False) as node:
     node.explain()

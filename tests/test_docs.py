@@ -24,7 +24,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from gossamer import NotReached
 from gossamer.sim import World
 from tests.lan.lan import eventually
-from tests.public_api import MODULES, PACKAGES, listed
+from tests.public_api import MODULES, listed
 
 ROOT = Path(__file__).resolve().parent.parent
 BLOCK = re.compile(r"```(python|console)\n(.*?)```", re.S)

@@ -11,8 +11,8 @@ import pytest
 
 import gossamer
 import gossamer.crdt
-from mesh import CannotListen, MeshError
-from mesh.transport.identity import NodeId
+from gossamer import CannotListen, MeshError
+from gossamer.transport.identity import NodeId
 
 NODE = NodeId(bytes(32))
 SAMPLES = {  # by a word of the annotation

@@ -14,11 +14,11 @@ import pytest
 from click.testing import CliRunner
 
 from gossamer import Agent, Closed, Extension, Node
+from gossamer.mesh.cli.commands import messages as message_commands
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.server import ControlServer
 from gossamer.sim import World
-from mesh.cli.commands import messages as message_commands
-from mesh.control.connection import Client
-from mesh.control.server import ControlServer
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = "".join((ROOT / page).read_text(encoding="utf-8") for page in ("docs/guides/extensions.md", "CONTRIBUTING.md"))

@@ -56,7 +56,7 @@ def test_each_public_module_says_which_file_to_rename(package: str, own: str, tm
     assert printed.count(f"{name} hides gossamer's package {package!r}: rename it") == len(lines), printed
 
 
-@pytest.mark.parametrize("line", ["from mesh import SIZE", "import mesh; mesh.SIZE", "import crdt.mine"])
+@pytest.mark.parametrize("line", ["from gossamer import SIZE", "import mesh; mesh.SIZE", "import crdt.mine"])
 def test_gossamer_run_says_which_file_to_rename(line: str, tmp_path: Path) -> None:
     (tmp_path / "mesh.py").write_text("SIZE = 3")
     (tmp_path / "crdt").mkdir()
@@ -76,6 +76,7 @@ def test_a_checkout_is_not_taken_for_the_programs_own_files(tmp_path: Path) -> N
 def test_programs_for_the_former_name_get_the_same_modules() -> None:
     import mesh.transport.errors
     import mesh.transport.identity
+
     import transport.errors
     import transport.identity
 

@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from gossamer import DataOfAnotherMesh, Node
-from mesh.base.own_mesh import VARIABLE
+from gossamer.mesh.base.own_mesh import VARIABLE
 from tests.test_docs import blocks, environment
 
 pytestmark = pytest.mark.posix

@@ -7,8 +7,8 @@ import re
 import runpy
 from pathlib import Path
 
-from crdt.compat import Renamed
 from gossamer import Node
+from gossamer.crdt.compat import Renamed
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("crdt", "gossamer", "mesh", "sim", "transport")

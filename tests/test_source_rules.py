@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.base import extensions
+from gossamer.mesh.base import extensions
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("crdt", "transport", "mesh", "sim")
@@ -138,18 +138,18 @@ WORLD_METHODS = frozenset({"run_in_executor"})
 
 # An extension reaches these through its context. It may name the types that it gets: events, requests and storage.
 NODE_INSIDES = (
-    "mesh.core.runtime",
-    "mesh.state",
-    "mesh.messaging",
-    "mesh.protocol",
-    "mesh.base.messages",
-    "mesh.base.wire",
+    "gossamer.mesh.core.runtime",
+    "gossamer.mesh.state",
+    "gossamer.mesh.messaging",
+    "gossamer.mesh.protocol",
+    "gossamer.mesh.base.messages",
+    "gossamer.mesh.base.wire",
 )
 NODE_ITSELF = ("mesh/base", "mesh/core", "mesh/messaging", "mesh/protocol", "mesh/state")
 FACADE_ALSO = (
-    "mesh.protocol.facts", "mesh.messaging.content.received", "mesh.messaging.topics.subscription", "mesh.state.space",
-    "mesh.state.store", "mesh.messaging.content.part", "mesh.messaging.content.spans",
-    "mesh.messaging.topics.pattern",
+    "gossamer.mesh.protocol.facts", "gossamer.mesh.messaging.content.received", "gossamer.mesh.messaging.topics.subscription", "gossamer.mesh.state.space",
+    "gossamer.mesh.state.store", "gossamer.mesh.messaging.content.part", "gossamer.mesh.messaging.content.spans",
+    "gossamer.mesh.messaging.topics.pattern",
 )  # fmt: skip
 
 
@@ -238,7 +238,7 @@ def _absolute(path: Path, node: ast.ImportFrom) -> str:
         parts = path.relative_to(ROOT).parts[: -node.level]
         return ".".join((*parts, *filter(None, (node.module,))))
     assert node.module is not None
-    return node.module.removeprefix("mesh.") if node.module.startswith("mesh.transport") else node.module
+    return node.module.removeprefix("mesh.") if node.module.startswith("gossamer.transport") else node.module
 
 
 def imports(path: Path, *, for_types: bool = False) -> Iterator[tuple[int, str]]:
@@ -439,7 +439,7 @@ def test_the_modules_of_the_folders_extension_have_no_import_cycle() -> None:
         ".".join(path.relative_to(ROOT).with_suffix("").parts): {name for _, name in imports(path, for_types=True)}
         for path in sources("mesh/extensions/folders/*")
     }
-    assert "mesh.extensions.folders.runners" in graph["mesh.extensions.folders.extension"]
+    assert "gossamer.mesh.extensions.folders.runners" in graph["gossamer.mesh.extensions.folders.extension"]
     graphlib.TopologicalSorter(graph).prepare()  # raises CycleError
 
 
@@ -469,7 +469,7 @@ def test_an_extension_needs_those_that_it_imports(name: str) -> None:
         module.split(".")[2]
         for path in sources(f"mesh/extensions/{name}/*")
         for _, module in imports(path, for_types=True)
-        if module.startswith("mesh.extensions.")
+        if module.startswith("gossamer.mesh.extensions.")
     }
     assert imported - {name} <= {*extensions.INSTALLED[name].needs}
 

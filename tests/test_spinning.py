@@ -2,8 +2,8 @@
 
 import pytest
 
+from gossamer.mesh.extensions.records.reader import RecordReader
 from gossamer.sim import World
-from mesh.extensions.records.reader import RecordReader
 from tests.mesh.extensions.tasks.support import Shop, start, waiting_order
 
 

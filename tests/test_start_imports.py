@@ -12,15 +12,15 @@ HEAVY = {
     "aiohttp.web",
     "click",
     "cloudpickle",
-    "crdt.export",
-    "crdt.tables.table",
+    "gossamer.crdt.export",
+    "gossamer.crdt.tables.table",
     "cryptography",
     "greenlet",
     "jsonschema",
-    "mesh.cli",
-    "mesh.control.log_positions",
-    "mesh.extensions.consensus.extension",
-    "mesh.extensions.tasks.engine",
+    "gossamer.mesh.cli",
+    "gossamer.mesh.control.log_positions",
+    "gossamer.mesh.extensions.consensus.extension",
+    "gossamer.mesh.extensions.tasks.engine",
     "prometheus_client",
     "pydantic",
     "rich",
@@ -47,7 +47,7 @@ asyncio.run(main())
 
 def test_two_nodes_that_share_a_write_import_no_heavy_module():
     loaded = subprocess.run([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, text=True, check=True).stdout
-    assert "mesh.node" in loaded.split()
+    assert "gossamer.mesh.node" in loaded.split()
     assert not HEAVY.intersection(loaded.split())
 
 
@@ -55,16 +55,16 @@ SECRET = "the-secret-of-these-tests-0123456789"
 
 # A client needs none of these modules, and none of those below them.
 HEAVY_FOR_CLIENTS = {
-    *(HEAVY - {"crdt.tables.table"}),
-    "mesh.base.wire",
-    "mesh.core.config",
-    "mesh.core.extension",
-    "mesh.core.node",
-    "mesh.core.runtime",
-    "mesh.messaging",
-    "mesh.node",
-    "mesh.protocol",
-    "mesh.state",
+    *(HEAVY - {"gossamer.crdt.tables.table"}),
+    "gossamer.mesh.base.wire",
+    "gossamer.mesh.core.config",
+    "gossamer.mesh.core.extension",
+    "gossamer.mesh.core.node",
+    "gossamer.mesh.core.runtime",
+    "gossamer.mesh.messaging",
+    "gossamer.mesh.node",
+    "gossamer.mesh.protocol",
+    "gossamer.mesh.state",
     "sqlite3",
 }
 
@@ -96,7 +96,7 @@ print(*sys.modules)
     [
         "blocking(Client(data=folder))",
         "asyncio.run(with_asyncio(Client(data=folder)))",
-        "from mesh import shared_folder\nshared_folder.STANDBY_AFTER_S = 1e6\n"  # however slow the machine is
+        "from gossamer import shared_folder\nshared_folder.STANDBY_AFTER_S = 1e6\n"  # however slow the machine is
         "blocking(Client(data=folder, node=True, secret=secret))",
         "blocking(Client(address, secret=secret))",
     ],
@@ -107,7 +107,7 @@ def test_a_command_that_writes_through_a_node_imports_no_heavy_module(call: str,
         line = [sys.executable, "-c", COMMAND.format(call=call), str(tmp_path), node.addresses[0], SECRET]
         loaded = subprocess.run(line, stdout=subprocess.PIPE, text=True, check=True).stdout.split()
         assert len(node.map("sales")) == 1
-    assert "mesh.client" in loaded
+    assert "gossamer.mesh.client" in loaded
     assert not HEAVY_FOR_CLIENTS.intersection(loaded)
     assert ("aiohttp" in loaded) == ("address" in call)
 
@@ -118,7 +118,7 @@ from gossamer import Client
 
 with Client(data=sys.argv[1], node=True, secret=sys.argv[2]) as client:
     client.members()
-    while "mesh.hosted_node" not in sys.modules:
+    while "gossamer.mesh.hosted_node" not in sys.modules:
         time.sleep(0.01)
 """
 
@@ -146,7 +146,7 @@ def fork_during_the_import():
 
     class Finder:
         def find_spec(self, name, path, target):
-            if name == "mesh.node":
+            if name == "gossamer.mesh.node":
                 is_importing.set()
 
     sys.meta_path.insert(0, Finder())

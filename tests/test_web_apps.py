@@ -89,7 +89,7 @@ class Site:
         return [int(each) for each in re.findall(r"Started server process \[(\d+)\]", output)]
 
     def gossamer(self, *arguments: str) -> Any:
-        command = [sys.executable, "-m", "mesh.cli", *arguments, "--json"]
+        command = [sys.executable, "-m", "gossamer.mesh.cli", *arguments, "--json"]
         return json.loads(subprocess.check_output(command, cwd=ROOT, env=self.variables))
 
     def members(self) -> list[tuple[str, str]]:

@@ -14,11 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer import Node
+from gossamer.mesh.base.urls.tls import load_context
+from gossamer.mesh.cli.output.values import ascii_json
+from gossamer.mesh.extensions.http.tls import Tls
 from gossamer.sim import World
-from mesh.base.urls.tls import load_context
-from mesh.cli.output.values import ascii_json
-from mesh.extensions.http.tls import Tls
-from mesh.transport.mesh_keys import new_secret, spelled
+from gossamer.transport.mesh_keys import new_secret, spelled
 from tests.fuzz.trust import INVITE
 
 ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be")

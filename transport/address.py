@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from .errors import PROXY_REMEDY
+from gossamer.transport.errors import PROXY_REMEDY
 
 DEFAULT_PORT = 17470  # unassigned by IANA; the next free one is taken when a second node runs on this host
 ALL_INTERFACES = "*"  # the host of "every interface, IPv4 and IPv6 on one port"

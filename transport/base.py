@@ -13,10 +13,9 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
 
-from crdt.core.root_errors import MeshError
-
-from .identity import NodeId, Suite
-from .spool import Spools
+from gossamer.crdt.core.root_errors import MeshError
+from gossamer.transport.identity import NodeId, Suite
+from gossamer.transport.spool import Spools
 
 T = TypeVar("T")
 

@@ -24,9 +24,8 @@ from typing import Any, TypeAlias, Union
 import msgpack
 import msgspec
 
-from crdt.core.value import pack_unchecked
-
-from .errors import ValueRefused
+from gossamer.crdt.core.value import pack_unchecked
+from gossamer.transport.errors import ValueRefused
 
 VALUE_BYTES_MAX = 256 << 10
 DEPTH_MAX = 32  # depth of nested lists and dicts; a scalar has depth 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from math import inf
 
-from .lanes import DEFAULT, LanesConfig
+from gossamer.transport.lanes import DEFAULT, LanesConfig
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

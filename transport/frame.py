@@ -24,11 +24,20 @@ import struct
 from collections.abc import Sequence
 from typing import Any
 
-from crdt.core.array_parts import array_header
-
-from .base import FRAME_BYTES_MAX
-from .errors import FrameInvalid
-from .identity import LOG_BEGINS, MESH_ID_BYTES, SIGNATURE_BYTES, Identity, Mesh, Origin, Suite, origin_of, verify
+from gossamer.crdt.core.array_parts import array_header
+from gossamer.transport.base import FRAME_BYTES_MAX
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.identity import (
+    LOG_BEGINS,
+    MESH_ID_BYTES,
+    SIGNATURE_BYTES,
+    Identity,
+    Mesh,
+    Origin,
+    Suite,
+    origin_of,
+    verify,
+)
 
 VERSION = 1
 ITEMS_MAX = 4096

@@ -15,10 +15,16 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from .errors import KeyFileUnsafe
-from .identity import ED25519, KEY_BYTES, Identity, Suite
-from .system.files import open_without_waiting, rename_new, sync_folder
-from .system.private_files import can_be_private, create_private, drop_group_access, find_exposure, make_private_folder
+from gossamer.transport.errors import KeyFileUnsafe
+from gossamer.transport.identity import ED25519, KEY_BYTES, Identity, Suite
+from gossamer.transport.system.files import open_without_waiting, rename_new, sync_folder
+from gossamer.transport.system.private_files import (
+    can_be_private,
+    create_private,
+    drop_group_access,
+    find_exposure,
+    make_private_folder,
+)
 
 log = logging.getLogger("gossamer")
 

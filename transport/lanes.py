@@ -17,10 +17,10 @@ from collections import deque
 from dataclasses import dataclass
 from functools import lru_cache
 
-from .base import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, Lane
-from .errors import Misuse, PeerFault
-from .identity import NodeId
-from .packing import PACKED_FROM, pack, unpack
+from gossamer.transport.base import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, Lane
+from gossamer.transport.errors import Misuse, PeerFault
+from gossamer.transport.identity import NodeId
+from gossamer.transport.packing import PACKED_FROM, pack, unpack
 
 COALESCED_BYTES_MAX = 64 << 10  # size of a message with several frames: a constant of the protocol
 _CREDIT = 0x10

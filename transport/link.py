@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer, ignore
-from .bounded_dict import BoundedDict
-from .errors import PeerFault
-from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
-from .lanes import Lanes, LanesConfig
+from gossamer.transport.base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer, ignore
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
+from gossamer.transport.lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # the backlog that control frames cannot overtake: 64 ms on a poor radio link
 QUIET_NS = MILLISECOND // 10  # about one turn of a busy loop, and less than a round trip

@@ -14,7 +14,7 @@ import hashlib
 from collections import deque
 from collections.abc import Callable
 
-from .base import Conduit, DialFailed, DialFault, Env, Listener, Timer, ignore
+from gossamer.transport.base import Conduit, DialFailed, DialFault, Env, Listener, Timer, ignore
 
 WIRE_BYTES = 256 << 10  # delivered in one turn of the loop; about the size of a socket's buffer
 FIRST_PORT = 40_000

@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 import nacl.pwhash.argon2id
 
-from .identity import Mesh
+from gossamer.transport.identity import Mesh
 
 Stretch: TypeAlias = Callable[[bytes, bytes], bytes]  # (secret, 16 bytes of salt) -> 32 bytes
 

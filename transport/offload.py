@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from .base import Env, Thread
-from .tasks import settle_if_pending
+from gossamer.transport.base import Env, Thread
+from gossamer.transport.tasks import settle_if_pending
 
 T = TypeVar("T")
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .base import SECOND, Conduit, Env, Timer, ignore
-from .errors import HandshakeCut, HandshakeError, HandshakeTimeout, KeyInUse
-from .handshake import (
+from gossamer.transport.base import SECOND, Conduit, Env, Timer, ignore
+from gossamer.transport.errors import HandshakeCut, HandshakeError, HandshakeTimeout, KeyInUse
+from gossamer.transport.handshake import (
     BOOT_BYTES,
     CLIENT_VERSION,
     KNOCK,
@@ -23,10 +23,10 @@ from .handshake import (
     Proven,
     refusal,
 )
-from .identity import Identity, Mesh, NodeId
-from .lanes import DEFAULT, LanesConfig
-from .link import EstablishedLink, detach
-from .timeouts import Countdown
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.lanes import DEFAULT, LanesConfig
+from gossamer.transport.link import EstablishedLink, detach
+from gossamer.transport.timeouts import Countdown
 
 HANDSHAKE_TIMEOUT_NS = 5 * SECOND
 

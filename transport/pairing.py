@@ -29,9 +29,9 @@ import nacl.exceptions
 import nacl.secret
 from msgspec import Meta
 
-from .errors import TransportError
-from .handshake import Refused
-from .identity import Identity, NodeId, framed, verify
+from gossamer.transport.errors import TransportError
+from gossamer.transport.handshake import Refused
+from gossamer.transport.identity import Identity, NodeId, framed, verify
 
 DIGITS = 8
 TRIES_MAX = 3

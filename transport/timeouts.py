@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .base import SECOND, Env, Timer
+from gossamer.transport.base import SECOND, Env, Timer
 
 STEPS = 32  # of a ``Countdown``: about twice the turns of the event loop that opening a connection takes
 FACTOR_MAX = 4  # an attempt occupies a slot for all of its time, also if its peer hangs for good

@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 from typing import Any, Self
 
-from .base import Env
+from gossamer.transport.base import Env
 
 
 def never() -> float:

@@ -16,8 +16,8 @@ from pathlib import Path
 from statistics import median
 
 from bench.search.bugs import BUGS, Bug
-from sim.scenario import Scenario, as_storm, find
-from sim.tools.sweep import run_trial
+from gossamer.sim.scenario import Scenario, as_storm, find
+from gossamer.sim.tools.sweep import run_trial
 
 METHODS = ("plain", "storm", "sweep")
 SEEDS_PER_BUG = 10_000  # each bug has its own seeds, so that one lucky plan cannot find several

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from crdt.core.clock import ACTORS_MAX
-from crdt.core.errors import CrdtError, InvalidBytes
+from gossamer.crdt.core.clock import ACTORS_MAX
+from gossamer.crdt.core.errors import CrdtError, InvalidBytes
 
 ACTOR_BYTES_MAX = 256
 GENESIS = "genesis-"  # the prefix of an actor that writes the initial value of a document

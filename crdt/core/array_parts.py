@@ -14,7 +14,7 @@ from typing import Any, get_args, get_origin
 import msgpack
 import msgspec
 
-from crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.errors import InvalidBytes
 
 WHOLE_BYTES_MAX = 4 << 20  # the most that one call decodes. That takes a few ms, or 30 ms for small numbers
 PORTION = 1024  # the most items in one portion

@@ -11,7 +11,7 @@ from itertools import compress
 
 import msgspec
 
-from crdt.core.blocks import Read, decode_entries, encode_entries
+from gossamer.crdt.core.blocks import Read, decode_entries, encode_entries
 
 SOURCE_BYTES = 32  # what a source takes in a delta besides its bitmap
 

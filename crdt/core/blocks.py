@@ -30,9 +30,9 @@ from typing import Annotated, Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from crdt.core.errors import InvalidBytes
-from crdt.core.rows import PACKED_NONE, are_rows, as_general, as_row, single_values, single_write
-from crdt.core.value import pack
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.rows import PACKED_NONE, are_rows, as_general, as_row, single_values, single_write
+from gossamer.crdt.core.value import pack
 
 # The average number of entries in a block. An edit rewrites its whole block, which costs about 4 KB on disk and on a
 # link, and 0.5 ms during log compaction.

@@ -25,14 +25,14 @@ from typing import Any, ClassVar, Protocol, TypeAlias
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.actors import Needs as Needs
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.path import Path, Step, WireStep, check_path
-from crdt.core.ranks import Ranks as Ranks
-from crdt.core.ranks import Thaw as Thaw
-from crdt.core.value import Value
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.actors import Needs as Needs
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.path import Path, Step, WireStep, check_path
+from gossamer.crdt.core.ranks import Ranks as Ranks
+from gossamer.crdt.core.ranks import Thaw as Thaw
+from gossamer.crdt.core.value import Value
 
 Cell: TypeAlias = int | tuple[int, ...]  # the usual single dot is a bare int, which saves memory
 Seen: TypeAlias = Sequence[Dot]  # the latest dot that an operation had seen of each other actor

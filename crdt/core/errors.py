@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from crdt.core.root_errors import MeshError, UsageError, ValueRefused
+from gossamer.crdt.core.root_errors import MeshError, UsageError, ValueRefused
 
 if TYPE_CHECKING:
-    from crdt.core.event import Event
+    from gossamer.crdt.core.event import Event
 
 PLACES_SHOWN = 8  # steps of a path in a message; ``path`` has all
 

@@ -13,7 +13,7 @@ import hashlib
 from collections.abc import Sequence
 from typing import Any
 
-from crdt.core.value import Value, canonical
+from gossamer.crdt.core.value import Value, canonical
 
 TABLE_MARKS = "$gossamer/"  # followed by the key of the table; below it: a section, then the id of a record
 RECORDS = "records"  # the section that lists the records that exist

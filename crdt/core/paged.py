@@ -21,8 +21,8 @@ from heapq import merge
 from itertools import chain, filterfalse, groupby, pairwise
 from typing import Any, TypeAlias
 
-from crdt.core.actors import ActorTable
-from crdt.core.blocks import (
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.blocks import (
     LIVE,
     NOTABLE,
     NULL,
@@ -36,12 +36,12 @@ from crdt.core.blocks import (
     side_by_side,
     unshared,
 )
-from crdt.core.causal import STORES, Thaw
-from crdt.core.clock import SEQ_MAX
-from crdt.core.errors import InvalidBytes
-from crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_row, single_write
-from crdt.core.slots import Slot, Slots, copy_slot, stores_in
-from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
+from gossamer.crdt.core.causal import STORES, Thaw
+from gossamer.crdt.core.clock import SEQ_MAX
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_row, single_write
+from gossamer.crdt.core.slots import Slot, Slots, copy_slot, stores_in
+from gossamer.crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
 
 OWN_CACHE_BYTES = 4 << 20  # the cache of a temporary document, as for one log compaction or export
 RECENT_MAX = 16  # the most temporary copies that one map keeps

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from crdt.core.actors import ActorTable, Needs
-from crdt.core.clock import INDEX_MASK, SEQ_MAX, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX, check_key
+from gossamer.crdt.core.actors import ActorTable, Needs
+from gossamer.crdt.core.clock import INDEX_MASK, SEQ_MAX, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX, check_key
 
 Name: TypeAlias = tuple[str, int, int]  # the actor and sequence number of an element's insertion, and its offset
 Step: TypeAlias = str | Name

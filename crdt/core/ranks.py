@@ -11,9 +11,9 @@ from operator import gt
 from sys import byteorder
 from typing import Any
 
-from crdt.core.actors import ActorTable
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes
 
 # From this many dots on, ``_dots_in_bulk`` is quicker than a loop. It works only on a little-endian machine.
 BULK_DOTS_MIN = 64 if byteorder == "little" else 1 << 62

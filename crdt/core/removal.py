@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import STORES, Needs, Owner, Rows, Store
-from crdt.core.clock import INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes, UnknownOperation
-from crdt.core.path import Step, WireStep, actors_of, check_steps, resolved
-from crdt.core.value import DEPTH_MAX
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import STORES, Needs, Owner, Rows, Store
+from gossamer.crdt.core.clock import INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes, UnknownOperation
+from gossamer.crdt.core.path import Step, WireStep, actors_of, check_steps, resolved
+from gossamer.crdt.core.value import DEPTH_MAX
 
 Totals: TypeAlias = dict[tuple[tuple[Step, ...], str], Rows]  # by path below what is removed, and kind
 TotalsPlain: TypeAlias = list[tuple[tuple[WireStep, ...], str, list[list[int | bytes]]]]

@@ -24,11 +24,19 @@ from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Meta, Raw
 
-from crdt.core.array_parts import array_header
-from crdt.core.errors import InvalidBytes
-from crdt.core.hlc import HLC_MAX, WEAK_STAMPS
-from crdt.core.path import SHORT_KEY
-from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_every_packed, pack, pack_unchecked, sorted_keys
+from gossamer.crdt.core.array_parts import array_header
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.hlc import HLC_MAX, WEAK_STAMPS
+from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.value import (
+    VALUE_BYTES_MAX,
+    Value,
+    are_plain,
+    check_every_packed,
+    pack,
+    pack_unchecked,
+    sorted_keys,
+)
 
 ROW = 0x96  # the first byte of a row, which is an array of six
 FIELDS_MAX = 256  # so that an index or a distance fits a byte

@@ -12,10 +12,10 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import STORES, Clock, Store, Thaw
-from crdt.core.clock import Dot
-from crdt.core.errors import InvalidBytes, UnknownOperation
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import STORES, Clock, Store, Thaw
+from gossamer.crdt.core.clock import Dot
+from gossamer.crdt.core.errors import InvalidBytes, UnknownOperation
 
 Slot: TypeAlias = "Store | dict[str, Store]"  # one object, or several by ``kind``
 

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
 
 Value: TypeAlias = Any  # None | bool | int | float | str | bytes | list[Value] | dict[str, Value]
 

@@ -16,20 +16,20 @@ from typing import Any, Literal
 
 import msgspec
 
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
-from crdt.core.path import Name
-from crdt.core.value import DEPTH_MAX, Value, pack
-from crdt.defaults.marks import Keys, mark_of
-from crdt.engine.writer import DocumentWriter
-from crdt.types.counter import CounterStore
-from crdt.types.elements import names_in
-from crdt.types.flag import Flag
-from crdt.types.handle import HANDLES
-from crdt.types.list import List
-from crdt.types.map import delete
-from crdt.types.objects import Map
-from crdt.types.register import RegisterStore, assign
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
+from gossamer.crdt.core.path import Name
+from gossamer.crdt.core.value import DEPTH_MAX, Value, pack
+from gossamer.crdt.defaults.marks import Keys, mark_of
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.types.counter import CounterStore
+from gossamer.crdt.types.elements import names_in
+from gossamer.crdt.types.flag import Flag
+from gossamer.crdt.types.handle import HANDLES
+from gossamer.crdt.types.list import List
+from gossamer.crdt.types.map import delete
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.register import RegisterStore, assign
 
 VOID = None
 

@@ -12,22 +12,22 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.causal import dots_of
-from crdt.core.clock import INDEX_MASK
-from crdt.core.errors import InvalidValue, TypeClash
-from crdt.core.hlc import DEFAULT_STAMP, RESTORED_STAMP
-from crdt.core.marks import RECORDS, TABLE_MARKS
-from crdt.core.path import as_wire
-from crdt.core.value import DEPTH_MAX, Value, check_key, pack, unpack
-from crdt.defaults.copies import VOID, add_copy
-from crdt.defaults.marks import Keys, mark_of, shown_at, withdraw
-from crdt.engine.writer import DocumentWriter
-from crdt.types.flag import Flag
-from crdt.types.handle import HANDLES
-from crdt.types.map import Delete, MapStore, delete
-from crdt.types.placeholders import EMPTY, stands_for
-from crdt.types.register import RegisterStore, assign
-from crdt.types.remove_wins_set import StrictSetStore
+from gossamer.crdt.core.causal import dots_of
+from gossamer.crdt.core.clock import INDEX_MASK
+from gossamer.crdt.core.errors import InvalidValue, TypeClash
+from gossamer.crdt.core.hlc import DEFAULT_STAMP, RESTORED_STAMP
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
+from gossamer.crdt.core.path import as_wire
+from gossamer.crdt.core.value import DEPTH_MAX, Value, check_key, pack, unpack
+from gossamer.crdt.defaults.copies import VOID, add_copy
+from gossamer.crdt.defaults.marks import Keys, mark_of, shown_at, withdraw
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.types.flag import Flag
+from gossamer.crdt.types.handle import HANDLES
+from gossamer.crdt.types.map import Delete, MapStore, delete
+from gossamer.crdt.types.placeholders import EMPTY, stands_for
+from gossamer.crdt.types.register import RegisterStore, assign
+from gossamer.crdt.types.remove_wins_set import StrictSetStore
 
 
 class Declared(msgspec.Struct, array_like=True):

@@ -19,26 +19,26 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crdt.core.causal import Store
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.core.errors import TypeClash
-from crdt.core.hlc import DEFAULT_STAMP
-from crdt.core.marks import key_for
-from crdt.core.path import Name, Route, as_wire
-from crdt.core.value import Value, canonical
-from crdt.defaults.copies import DefaultCopy
-from crdt.defaults.marks import Keys, mark_of, withdraw
-from crdt.engine.tree import find
-from crdt.engine.writer import DocumentWriter
-from crdt.sequence.difference import difference
-from crdt.sequence.nested import REVIVED
-from crdt.types.counter import Counter, CounterStore
-from crdt.types.elements import names_in, remove_at
-from crdt.types.handle import HANDLES
-from crdt.types.map import Delete, MapStore, delete
-from crdt.types.objects import Map
-from crdt.types.register import RegisterStore, assign
-from crdt.types.text import Text
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.core.errors import TypeClash
+from gossamer.crdt.core.hlc import DEFAULT_STAMP
+from gossamer.crdt.core.marks import key_for
+from gossamer.crdt.core.path import Name, Route, as_wire
+from gossamer.crdt.core.value import Value, canonical
+from gossamer.crdt.defaults.copies import DefaultCopy
+from gossamer.crdt.defaults.marks import Keys, mark_of, withdraw
+from gossamer.crdt.engine.tree import find
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.sequence.difference import difference
+from gossamer.crdt.sequence.nested import REVIVED
+from gossamer.crdt.types.counter import Counter, CounterStore
+from gossamer.crdt.types.elements import names_in, remove_at
+from gossamer.crdt.types.handle import HANDLES
+from gossamer.crdt.types.map import Delete, MapStore, delete
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.register import RegisterStore, assign
+from gossamer.crdt.types.text import Text
 
 SETS = ("set", "set-remove-wins")
 Token = Hashable  # identifies an element across copies, in which it has different names

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any, Literal, TypeAlias
 
-from crdt.core.clock import INDEX_MASK
-from crdt.core.marks import DEFAULT_MARKS, key_for
-from crdt.core.path import as_wire
-from crdt.engine.writer import DocumentWriter
-from crdt.types.map import Delete, MapStore
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.clock import INDEX_MASK
+from gossamer.crdt.core.marks import DEFAULT_MARKS, key_for
+from gossamer.crdt.core.path import as_wire
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.types.map import Delete, MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 Keys: TypeAlias = tuple[Any, ...]  # a path that goes through maps only
 Section: TypeAlias = Literal["declared", "copies", "removed"]

@@ -12,16 +12,16 @@ from contextlib import suppress
 
 import msgspec
 
-from crdt.core.errors import CrdtError
-from crdt.core.marks import DEFAULT_MARKS
-from crdt.core.value import DEPTH_MAX, sorted_keys
-from crdt.defaults import declared, duplicates
-from crdt.defaults.copies import copies_in, is_void, surplus
-from crdt.defaults.marks import Keys, Section, mark_of
-from crdt.engine.writer import DocumentWriter
-from crdt.types.map import MapStore
-from crdt.types.objects import Map
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.errors import CrdtError
+from gossamer.crdt.core.marks import DEFAULT_MARKS
+from gossamer.crdt.core.value import DEPTH_MAX, sorted_keys
+from gossamer.crdt.defaults import declared, duplicates
+from gossamer.crdt.defaults.copies import copies_in, is_void, surplus
+from gossamer.crdt.defaults.marks import Keys, Section, mark_of
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.register import RegisterStore
 
 
 def reconcile(doc: DocumentWriter, is_local: bool) -> None:

@@ -6,5 +6,5 @@ changes of other replicas. ``change`` and ``snapshot`` are the two forms in whic
 """
 
 # A type registers its operations when it is imported, and a change from a peer may have those of any type.
-from crdt.engine import retirement  # noqa: F401
-from crdt.types import add_wins_set, bounded, counter, flag, list, map, register, remove_wins_set, text  # noqa: F401
+from gossamer.crdt.engine import retirement  # noqa: F401
+from gossamer.crdt.types import add_wins_set, bounded, counter, flag, list, map, register, remove_wins_set, text  # noqa: F401

@@ -9,8 +9,8 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterable, Mapping
 
-from crdt.core.errors import CausalBufferFull
-from crdt.engine.change import Change
+from gossamer.crdt.core.errors import CausalBufferFull
+from gossamer.crdt.engine.change import Change
 
 CHANGES_MAX = 8192  # guess: two largest frames of smallest changes
 BYTES_MAX = 16 << 20  # guess: sixteen largest frames

@@ -23,13 +23,13 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt.core.actors import ACTOR_BYTES_MAX, check_actor, shared
-from crdt.core.causal import OPERATIONS, Needs, Op
-from crdt.core.clock import SEQ_MAX
-from crdt.core.errors import CrdtError, InvalidBytes, UnknownOperation
-from crdt.core.hlc import HLC_MAX
-from crdt.engine.creations import Creations, PackedCreations
-from crdt.engine.packing import Additions, packed, unpacked
+from gossamer.crdt.core.actors import ACTOR_BYTES_MAX, check_actor, shared
+from gossamer.crdt.core.causal import OPERATIONS, Needs, Op
+from gossamer.crdt.core.clock import SEQ_MAX
+from gossamer.crdt.core.errors import CrdtError, InvalidBytes, UnknownOperation
+from gossamer.crdt.core.hlc import HLC_MAX
+from gossamer.crdt.engine.creations import Creations, PackedCreations
+from gossamer.crdt.engine.packing import Additions, packed, unpacked
 
 FRAME_BYTES_MAX = 1 << 20  # must equal the limit of the transport
 CHANGE_BYTES_MAX = FRAME_BYTES_MAX - 4096  # an item must fit one frame, with its header and signature

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
-from crdt.core.blocks import Block, Format, Read, Write, converted
-from crdt.engine.paging import MapPath, Maps, pageable_maps
-from crdt.engine.writer import DocumentWriter
+from gossamer.crdt.core.blocks import Block, Format, Read, Write, converted
+from gossamer.crdt.engine.paging import MapPath, Maps, pageable_maps
+from gossamer.crdt.engine.writer import DocumentWriter
 
 Replacements: TypeAlias = Mapping[bytes, Block]  # by the digests of the blocks that they replace
 

@@ -14,18 +14,18 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt.core.causal import Needs, Op
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.hlc import WEAK_STAMPS
-from crdt.core.marks import RECORDS, TABLE_MARKS, is_reserved
-from crdt.core.paged import Paged
-from crdt.core.path import SHORT_KEY
-from crdt.core.rows import FIELDS_MAX, created_rows, register_bodies
-from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_key, pack, pack_unchecked
-from crdt.sequence.nested import InsertValues
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore, Write
+from gossamer.crdt.core.causal import Needs, Op
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.hlc import WEAK_STAMPS
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS, is_reserved
+from gossamer.crdt.core.paged import Paged
+from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.rows import FIELDS_MAX, created_rows, register_bodies
+from gossamer.crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_key, pack, pack_unchecked
+from gossamer.crdt.sequence.nested import InsertValues
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore, Write
 
 RECORDS_MAX = 512  # in one change, which a replica applies in about a millisecond
 NO_PARTS = pack([])  # the mark of a record that was created without parts: maps, lists, sets, texts or counters

@@ -9,12 +9,12 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from itertools import repeat
 
-from crdt.core.causal import Store
-from crdt.core.marks import TABLE_MARKS, is_reserved
-from crdt.core.paged import differing_keys
-from crdt.engine.events import Event, event_at
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.marks import TABLE_MARKS, is_reserved
+from gossamer.crdt.core.paged import differing_keys
+from gossamer.crdt.engine.events import Event, event_at
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 COMPARED_MAX = 10_000  # elements of a set or list; a longer one counts as changed, since comparing it would take long
 STEP_ELEMENTS = 2  # elements whose comparison counts as one step, as that of a key does

@@ -11,12 +11,12 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.array_parts import array_header
-from crdt.core.causal import Ranks
-from crdt.core.value import sorted_keys
-from crdt.engine.change import Change
-from crdt.types.map import MapStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.array_parts import array_header
+from gossamer.crdt.core.causal import Ranks
+from gossamer.crdt.core.value import sorted_keys
+from gossamer.crdt.engine.change import Change
+from gossamer.crdt.types.map import MapStore
 
 # Invalidating the cache slows each change. So it is dropped after this many operations without a call of ``of``.
 OPERATIONS_MAX = 1000

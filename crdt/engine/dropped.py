@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from crdt.engine.change import Change
-from crdt.engine.retirement import Retire
-from crdt.sequence.nested import EraseObjects
-from crdt.types.map import Delete
+from gossamer.crdt.engine.change import Change
+from gossamer.crdt.engine.retirement import Retire
+from gossamer.crdt.sequence.nested import EraseObjects
+from gossamer.crdt.types.map import Delete
 
 
 def detach(change: Change, dropped: Mapping[str, int]) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.actors import ActorTable, check_actor
-from crdt.core.blocks import (
+from gossamer.crdt.core.actors import ActorTable, check_actor
+from gossamer.crdt.core.blocks import (
     FORMAT,
     LIVE,
     NOTABLE,
@@ -21,12 +21,12 @@ from crdt.core.blocks import (
     flags_of_values,
     position_of,
 )
-from crdt.core.causal import Ranks, Store
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.paged import Layer, Pager
-from crdt.core.path import SHORT_KEY
-from crdt.core.rows import (
+from gossamer.crdt.core.causal import Ranks, Store
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.paged import Layer, Pager
+from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.rows import (
     RowField,
     actors_in,
     are_usual,
@@ -36,12 +36,12 @@ from crdt.core.rows import (
     register_body,
     row_of,
 )
-from crdt.core.slots import Slot, Slots, copy_slot, stores_in
-from crdt.core.value import check_key
-from crdt.sequence.nested import ListStore
-from crdt.types.bounded import BoundedStore
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.slots import Slot, Slots, copy_slot, stores_in
+from gossamer.crdt.core.value import check_key
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.bounded import BoundedStore
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 ENCODED_TOGETHER = 256  # entries; few enough that other threads soon get their turn
 

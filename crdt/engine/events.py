@@ -11,17 +11,17 @@ from functools import partial, wraps
 from itertools import pairwise
 from typing import Any
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Store
-from crdt.core.event import EAGER_ELEMENTS_MAX, Event
-from crdt.core.marks import DEFAULT_MARKS, is_reserved, subject_of
-from crdt.core.path import Path, Route, Step, as_keys, is_deep, resolved
-from crdt.core.value import Value
-from crdt.engine.change import Change
-from crdt.engine.tree import find
-from crdt.sequence.nested import ListStore
-from crdt.sequence.purge import Purge
-from crdt.types.map import MapStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.event import EAGER_ELEMENTS_MAX, Event
+from gossamer.crdt.core.marks import DEFAULT_MARKS, is_reserved, subject_of
+from gossamer.crdt.core.path import Path, Route, Step, as_keys, is_deep, resolved
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.change import Change
+from gossamer.crdt.engine.tree import find
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.sequence.purge import Purge
+from gossamer.crdt.types.map import MapStore
 
 __all__ = ["Conflict", "Event", "Events", "conflicts_under", "event_at", "events_at", "fold", "touched"]
 

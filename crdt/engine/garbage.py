@@ -30,16 +30,16 @@ from typing import TypeAlias
 
 import msgspec
 
-from crdt.core.actors import is_genesis
-from crdt.core.causal import Store
-from crdt.core.path import Step, as_wire, below
-from crdt.core.slots import Slots
-from crdt.engine.gc_round import GarbagePart, GcRound
-from crdt.engine.retirement import Barrier
-from crdt.engine.writer import DocumentWriter
-from crdt.sequence.nested import ListStore
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.actors import is_genesis
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.path import Step, as_wire, below
+from gossamer.crdt.core.slots import Slots
+from gossamer.crdt.engine.gc_round import GarbagePart, GcRound
+from gossamer.crdt.engine.retirement import Barrier
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 ASK_AGAIN = 8  # attempts after which the barrier is repeated: a replica that got it in a snapshot does not answer
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-from crdt.core.causal import Store
-from crdt.core.path import Step
-from crdt.engine.change import Change
-from crdt.engine.retirement import Barrier
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.path import Step
+from gossamer.crdt.engine.change import Change
+from gossamer.crdt.engine.retirement import Barrier
 
 
 class GarbagePart(NamedTuple):

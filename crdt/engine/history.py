@@ -5,8 +5,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
-from crdt.core.errors import HistoryCut
-from crdt.engine.change import Change, name_of
+from gossamer.crdt.core.errors import HistoryCut
+from gossamer.crdt.engine.change import Change, name_of
 
 
 class _ActorChanges:

@@ -26,17 +26,17 @@ from typing import Annotated, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from crdt.core.actors import ActorTable
-from crdt.core.blocks import Block, BlockEntry, Read, Write, rewrite, side_by_side
-from crdt.core.causal import Clock, Store
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX
-from crdt.core.errors import InvalidBytes
-from crdt.core.paged import Pager
-from crdt.core.slots import Slot, Slots
-from crdt.engine.entries import EntryEncoder
-from crdt.engine.paging import MapPath, Maps, PagedState, check_map_path, join_maps, scale_of
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.blocks import Block, BlockEntry, Read, Write, rewrite, side_by_side
+from gossamer.crdt.core.causal import Clock, Store
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.paged import Pager
+from gossamer.crdt.core.slots import Slot, Slots
+from gossamer.crdt.engine.entries import EntryEncoder
+from gossamer.crdt.engine.paging import MapPath, Maps, PagedState, check_map_path, join_maps, scale_of
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 # A set of sequence numbers: those above the first bound and up to the second, above the third and up to the fourth, and
 # so on. With an odd number of bounds, the last interval has no end.

@@ -12,17 +12,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 from weakref import ref as weakref
 
-from crdt.core.clock import INDEX_BITS, ONE
-from crdt.core.errors import ActorReused, LogClosed
-from crdt.core.marks import DEFAULT_MARKS
-from crdt.core.path import Path, as_keys, is_deep
-from crdt.engine.buffer import CausalBuffer
-from crdt.engine.change import NO_NEEDS, Change
-from crdt.engine.creations import Creations
-from crdt.engine.events import Event, Events, events_at, touched
-from crdt.engine.paging import page_if_large
-from crdt.engine.writer import DocumentWriter
-from crdt.types.map import MapStore
+from gossamer.crdt.core.clock import INDEX_BITS, ONE
+from gossamer.crdt.core.errors import ActorReused, LogClosed
+from gossamer.crdt.core.marks import DEFAULT_MARKS
+from gossamer.crdt.core.path import Path, as_keys, is_deep
+from gossamer.crdt.engine.buffer import CausalBuffer
+from gossamer.crdt.engine.change import NO_NEEDS, Change
+from gossamer.crdt.engine.creations import Creations
+from gossamer.crdt.engine.events import Event, Events, events_at, touched
+from gossamer.crdt.engine.paging import page_if_large
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.types.map import MapStore
 
 
 class Intake(DocumentWriter):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdt.core.actors import ActorTable
-from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS
-from crdt.core.value import sorted_keys
-from crdt.types.map import MapStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS
+from gossamer.crdt.core.value import sorted_keys
+from gossamer.crdt.types.map import MapStore
 
 
 class ValuesBeforeJoin:

@@ -9,8 +9,8 @@ import math
 import re
 from typing import Any
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import WHOLE_DEPTH_MAX, Value
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import WHOLE_DEPTH_MAX, Value
 
 TAGS = ("$bytes", "$float", "$dict")
 _CONTROLS = re.compile("[\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff]")  # editors and terminals act on these

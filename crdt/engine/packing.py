@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt.core.causal import Needs, Op
-from crdt.core.errors import InvalidBytes
-from crdt.core.path import Path
-from crdt.types.add_wins_set import Put
+from gossamer.crdt.core.causal import Needs, Op
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.path import Path
+from gossamer.crdt.types.add_wins_set import Put
 
 UNPACKED_MAX = 1 << 17  # operations of one change: as many as fit when none is packed
 

@@ -18,8 +18,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, pairwise
 from typing import NamedTuple, TypeAlias
 
-from crdt.core.actors import ActorTable
-from crdt.core.blocks import (
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.blocks import (
     Block,
     BlockEntry,
     Read,
@@ -30,19 +30,19 @@ from crdt.core.blocks import (
     side_by_side,
     unshared,
 )
-from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
-from crdt.core.paged import Layer, Paged, Pager, blocks_of, in_steps
-from crdt.core.rows import actors_in
-from crdt.core.slots import Slots
-from crdt.core.value import DEPTH_MAX, check_key
-from crdt.engine import snapshot as snapshots
-from crdt.engine.differences import weight_of
-from crdt.engine.entries import EntryChecker, EntryEncoder
-from crdt.engine.retirement import Root
-from crdt.engine.tree import find
-from crdt.engine.writer import DocumentWriter
-from crdt.types.map import MapStore
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
+from gossamer.crdt.core.paged import Layer, Paged, Pager, blocks_of, in_steps
+from gossamer.crdt.core.rows import actors_in
+from gossamer.crdt.core.slots import Slots
+from gossamer.crdt.core.value import DEPTH_MAX, check_key
+from gossamer.crdt.engine import snapshot as snapshots
+from gossamer.crdt.engine.differences import weight_of
+from gossamer.crdt.engine.entries import EntryChecker, EntryEncoder
+from gossamer.crdt.engine.retirement import Root
+from gossamer.crdt.engine.tree import find
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.types.map import MapStore
 
 PAGED_MIN = 1024  # a map with this many entries is paged; a smaller one is read whole in about 10 ms
 TABLES_WEIGHT_MAX = 16_384  # total ``weight_of`` unpaged tables: 1,000 small records, or 1 MiB of large ones

@@ -20,14 +20,14 @@ from typing import ClassVar
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Clock, Needs, Op, enter_operation
-from crdt.core.clock import Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.marks import is_reserved
-from crdt.core.slots import Slots
-from crdt.core.value import Value, sorted_keys
-from crdt.types.map import MapStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Clock, Needs, Op, enter_operation
+from gossamer.crdt.core.clock import Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.marks import is_reserved
+from gossamer.crdt.core.slots import Slots
+from gossamer.crdt.core.value import Value, sorted_keys
+from gossamer.crdt.types.map import MapStore
 
 # After another leader's barrier, a replica begins no round in this many calls of ``collect_garbage``. Otherwise two
 # leaders could end each other's round for ever. The pause is long enough if all replicas answer without delay.

@@ -9,12 +9,12 @@ from __future__ import annotations
 from itertools import chain, islice
 from typing import NamedTuple
 
-from crdt.core.blocks import Block, index_at, position_of
-from crdt.core.paged import Paged
-from crdt.core.slots import Slot, stores_in
-from crdt.engine.differences import ELEMENT_BYTES, weight_of
-from crdt.engine.paging import Maps, blocks_in, pageable_maps
-from crdt.engine.writer import DocumentWriter
+from gossamer.crdt.core.blocks import Block, index_at, position_of
+from gossamer.crdt.core.paged import Paged
+from gossamer.crdt.core.slots import Slot, stores_in
+from gossamer.crdt.engine.differences import ELEMENT_BYTES, weight_of
+from gossamer.crdt.engine.paging import Maps, blocks_in, pageable_maps
+from gossamer.crdt.engine.writer import DocumentWriter
 
 SAMPLE_KEYS = 256  # changed keys of one map that are examined, in about a millisecond
 WEIGHT_MAX = 1024  # an entry with more elements is taken to be as large as before

@@ -23,15 +23,15 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt.core.actors import ActorTable, check_actor
-from crdt.core.array_parts import array_header, end_of, is_large, is_long
-from crdt.core.causal import Ranks, Thaw
-from crdt.core.clock import SEQ_MAX, VectorClock
-from crdt.core.errors import InvalidBytes
-from crdt.core.hlc import HLC_MAX
-from crdt.core.value import DEPTH_MAX, sorted_keys
-from crdt.engine.retirement import Root
-from crdt.types.map import Entries, MapStore
+from gossamer.crdt.core.actors import ActorTable, check_actor
+from gossamer.crdt.core.array_parts import array_header, end_of, is_large, is_long
+from gossamer.crdt.core.causal import Ranks, Thaw
+from gossamer.crdt.core.clock import SEQ_MAX, VectorClock
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.hlc import HLC_MAX
+from gossamer.crdt.core.value import DEPTH_MAX, sorted_keys
+from gossamer.crdt.engine.retirement import Root
+from gossamer.crdt.types.map import Entries, MapStore
 
 VERSION = 2
 PART_OBJECTS = 16  # objects in one part of ``write_parts``, which is 4 MiB if all are registers of the largest size

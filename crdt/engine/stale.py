@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 
-from crdt.core.causal import Op
-from crdt.core.marks import DEFAULT_MARKS, subject_of
-from crdt.core.path import as_keys
-from crdt.engine.creations import Creations
-from crdt.types.map import MapStore
+from gossamer.crdt.core.causal import Op
+from gossamer.crdt.core.marks import DEFAULT_MARKS, subject_of
+from gossamer.crdt.core.path import as_keys
+from gossamer.crdt.engine.creations import Creations
+from gossamer.crdt.types.map import MapStore
 
 
 class DerivedIndex(Protocol):

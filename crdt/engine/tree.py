@@ -14,15 +14,15 @@ from functools import reduce
 from itertools import pairwise
 from typing import Any, Final
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Store
-from crdt.core.errors import ObjectRemoved, TypeClash
-from crdt.core.path import Path, Step, as_keys, below
-from crdt.core.value import Value
-from crdt.engine.retirement import Root
-from crdt.sequence.nested import ListStore
-from crdt.types.map import MapStore
-from crdt.types.placeholders import stands_for
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.errors import ObjectRemoved, TypeClash
+from gossamer.crdt.core.path import Path, Step, as_keys, below
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.retirement import Root
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.placeholders import stands_for
 
 
 class Tree:

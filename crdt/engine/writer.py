@@ -14,25 +14,36 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, NamedTuple, cast
 from weakref import ref as weakref
 
-from crdt.core.actors import check_actor
-from crdt.core.causal import Op, Store
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, SEQ_MAX, Dot
-from crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValue, LogClosed, TransactionOpen
-from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX, Hlc
-from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
-from crdt.core.paged import Paged, Pager
-from crdt.core.path import Name, Route, Step, WireStep, actors_of, as_keys, as_steps, as_wire, is_deep, resolved
-from crdt.core.slots import Slot, copy_slot
-from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
-from crdt.engine.digest import Digest
-from crdt.engine.events import Conflict, Events, conflicts_under
-from crdt.engine.gc_round import GcRound
-from crdt.engine.history import History
-from crdt.engine.retirement import Barrier, Retire
-from crdt.engine.stale import Stale
-from crdt.engine.tree import Tree
-from crdt.types.map import Delete, MapStore
-from crdt.types.register import RegisterStore, Write, Written, assign, is_weak
+from gossamer.crdt.core.actors import check_actor
+from gossamer.crdt.core.causal import Op, Store
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, SEQ_MAX, Dot
+from gossamer.crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValue, LogClosed, TransactionOpen
+from gossamer.crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX, Hlc
+from gossamer.crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
+from gossamer.crdt.core.paged import Paged, Pager
+from gossamer.crdt.core.path import (
+    Name,
+    Route,
+    Step,
+    WireStep,
+    actors_of,
+    as_keys,
+    as_steps,
+    as_wire,
+    is_deep,
+    resolved,
+)
+from gossamer.crdt.core.slots import Slot, copy_slot
+from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
+from gossamer.crdt.engine.digest import Digest
+from gossamer.crdt.engine.events import Conflict, Events, conflicts_under
+from gossamer.crdt.engine.gc_round import GcRound
+from gossamer.crdt.engine.history import History
+from gossamer.crdt.engine.retirement import Barrier, Retire
+from gossamer.crdt.engine.stale import Stale
+from gossamer.crdt.engine.tree import Tree
+from gossamer.crdt.types.map import Delete, MapStore
+from gossamer.crdt.types.register import RegisterStore, Write, Written, assign, is_weak
 
 CAUSES_FEW = 32  # with more pending dependencies, ``bundle_causes`` writes a change. This many take 2 KB in a mesh
 NAMES_UNCHECKED = 512  # a change with one value that refers to no more actors than this cannot be too large

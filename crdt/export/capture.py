@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, islice, repeat, takewhile
 
-from crdt.core.marks import TABLE_MARKS
-from crdt.defaults.marks import shown_at
-from crdt.defaults.reconciliation import declared_paths
-from crdt.engine.writer import DocumentWriter
-from crdt.export.content import Content, content_of
-from crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedRecord, Marks, read_record
-from crdt.tables.reading import ids_in
-from crdt.types.map import MapStore
+from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.defaults.marks import shown_at
+from gossamer.crdt.defaults.reconciliation import declared_paths
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.export.content import Content, content_of
+from gossamer.crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedRecord, Marks, read_record
+from gossamer.crdt.tables.reading import ids_in
+from gossamer.crdt.types.map import MapStore
 
 MAIN = "main"  # the space of an export that names none
 KEPT_IDS_MAX = 16_384  # ids kept across all maps, about 1 MiB; further ones are walked again each time

@@ -7,13 +7,13 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Store
-from crdt.sequence.nested import ListStore
-from crdt.types.add_wins_set import SetStore
-from crdt.types.map import MapStore
-from crdt.types.placeholders import stands_for
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.add_wins_set import SetStore
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.placeholders import stands_for
+from gossamer.crdt.types.register import RegisterStore
 
 PLAIN = "value"  # the kind of a list's element that is no object
 DEFAULT = "default"  # the kind of a register that loses to every write, and may stand for another object

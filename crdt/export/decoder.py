@@ -9,18 +9,18 @@ from typing import Annotated, Any
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.marks import TABLE_MARKS, is_reserved
-from crdt.core.value import check_key
-from crdt.defaults.marks import Keys
-from crdt.export.capture import MAIN
-from crdt.export.content import Content, Place, conflicts_in, pack_content, unpack_content
-from crdt.export.encoder import FORMAT, VERSION
-from crdt.export.entries import MemorySpool, SortedRuns, Spool, SpooledEntries, paired
-from crdt.export.records import UNMARKED, ExportedRecord, Marks
-from crdt.export.scanner import Scanner
-from crdt.export.values import ValueDecoder, check_path, convert, decode_marks, misplaced_tag, repeated_key
-from crdt.export.writes import Steps, finish
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.marks import TABLE_MARKS, is_reserved
+from gossamer.crdt.core.value import check_key
+from gossamer.crdt.defaults.marks import Keys
+from gossamer.crdt.export.capture import MAIN
+from gossamer.crdt.export.content import Content, Place, conflicts_in, pack_content, unpack_content
+from gossamer.crdt.export.encoder import FORMAT, VERSION
+from gossamer.crdt.export.entries import MemorySpool, SortedRuns, Spool, SpooledEntries, paired
+from gossamer.crdt.export.records import UNMARKED, ExportedRecord, Marks
+from gossamer.crdt.export.scanner import Scanner
+from gossamer.crdt.export.values import ValueDecoder, check_path, convert, decode_marks, misplaced_tag, repeated_key
+from gossamer.crdt.export.writes import Steps, finish
 
 _NO_EXPORT = f'not an export: "format": "{FORMAT}" is missing. `dump` and `to_json` lose types'
 

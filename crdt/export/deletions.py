@@ -7,13 +7,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from crdt.engine.writer import DocumentWriter
-from crdt.export.capture import Capture
-from crdt.export.content import SETS, Content, fingerprint
-from crdt.export.decoder import Export
-from crdt.export.entries import paired
-from crdt.export.records import DELETED, ExportedRecord
-from crdt.export.writes import Steps
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.export.capture import Capture
+from gossamer.crdt.export.content import SETS, Content, fingerprint
+from gossamer.crdt.export.decoder import Export
+from gossamer.crdt.export.entries import paired
+from gossamer.crdt.export.records import DELETED, ExportedRecord
+from gossamer.crdt.export.writes import Steps
 
 EMPTY_MAP = Content("map", {})
 

@@ -15,13 +15,13 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value, unpack
-from crdt.engine.json_values import escape_controls
-from crdt.export.capture import MAIN, Capture
-from crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
-from crdt.export.records import Marks
-from crdt.tables.reading import SHAPES_CACHED
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value, unpack
+from gossamer.crdt.engine.json_values import escape_controls
+from gossamer.crdt.export.capture import MAIN, Capture
+from gossamer.crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
+from gossamer.crdt.export.records import Marks
+from gossamer.crdt.tables.reading import SHAPES_CACHED
 
 FORMAT = "gossamer-export"
 VERSION = 1

@@ -6,18 +6,18 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from crdt.core.errors import ChangeTooLarge, InvalidValue
-from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
-from crdt.defaults.marks import Keys, shown_at
-from crdt.engine.writer import DocumentWriter
-from crdt.export.content import NIL, Content, content_of, fingerprint
-from crdt.export.writes import delete_key, finish, write_key
-from crdt.tables.reading import ABSENT, CHANGED, PARTS, Kind, StoredRecord
-from crdt.tables.trash import deletion_of, undelete_record
-from crdt.tables.writing import created_part, remove_remnants
-from crdt.types.map import MapStore, delete
-from crdt.types.objects import Map
-from crdt.types.register import RegisterStore, assign, is_weak
+from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.defaults.marks import Keys, shown_at
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.export.content import NIL, Content, content_of, fingerprint
+from gossamer.crdt.export.writes import delete_key, finish, write_key
+from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, Kind, StoredRecord
+from gossamer.crdt.tables.trash import deletion_of, undelete_record
+from gossamer.crdt.tables.writing import created_part, remove_remnants
+from gossamer.crdt.types.map import MapStore, delete
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.register import RegisterStore, assign, is_weak
 
 
 class Marks(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):

@@ -7,18 +7,18 @@ from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
 
-from crdt.defaults.declared import mark_declared
-from crdt.defaults.marks import shown_at
-from crdt.engine.writer import DocumentWriter
-from crdt.export.capture import estimate_entries, read_entry, table_keys
-from crdt.export.content import conflicts_in, content_of
-from crdt.export.decoder import Export
-from crdt.export.entries import paired
-from crdt.export.records import NO_RECORD, ExportedRecord, read_record, write_record
-from crdt.export.writes import Steps, delete_key, finish, forget_copies, has_copies, write_key
-from crdt.tables.reading import ids_in
-from crdt.types.map import MapStore
-from crdt.types.objects import Map
+from gossamer.crdt.defaults.declared import mark_declared
+from gossamer.crdt.defaults.marks import shown_at
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.export.capture import estimate_entries, read_entry, table_keys
+from gossamer.crdt.export.content import conflicts_in, content_of
+from gossamer.crdt.export.decoder import Export
+from gossamer.crdt.export.entries import paired
+from gossamer.crdt.export.records import NO_RECORD, ExportedRecord, read_record, write_record
+from gossamer.crdt.export.writes import Steps, delete_key, finish, forget_copies, has_copies, write_key
+from gossamer.crdt.tables.reading import ids_in
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.objects import Map
 
 DELETED_AT_ONCE_MAX = 1000  # entries of a top-level map: some milliseconds, on each replica
 

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from crdt.core.errors import InvalidValue
+from gossamer.crdt.core.errors import InvalidValue
 
 WINDOW_BYTES = 64 << 10  # a larger value widens the window
 LARGE_BYTES = 1 << 20

@@ -12,13 +12,13 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import DEPTH_MAX, Value, canonical, check_key, pack
-from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content
-from crdt.export.encoder import has_tag
-from crdt.export.records import Marks
-from crdt.export.scanner import Duplicate
-from crdt.types.counter import AMOUNT_MAX
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import DEPTH_MAX, Value, canonical, check_key, pack
+from gossamer.crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content
+from gossamer.crdt.export.encoder import has_tag
+from gossamer.crdt.export.records import Marks
+from gossamer.crdt.export.scanner import Duplicate
+from gossamer.crdt.types.counter import AMOUNT_MAX
 
 T = TypeVar("T")
 

@@ -9,24 +9,24 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeAlias
 
-from crdt.core.causal import Store
-from crdt.core.errors import ChangeTooLarge
-from crdt.core.hlc import RESTORED_STAMP
-from crdt.core.path import Route
-from crdt.core.value import VALUE_BYTES_MAX, unpack
-from crdt.defaults import marks
-from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content, content_of, fingerprint
-from crdt.sequence.difference import common_runs, difference
-from crdt.sequence.nested import REVIVED, marker_of
-from crdt.types.add_wins_set import Set
-from crdt.types.bounded import Bounded
-from crdt.types.counter import AMOUNT_MAX
-from crdt.types.handle import HANDLES, Handle, Number
-from crdt.types.list import List
-from crdt.types.map import MapStore, delete
-from crdt.types.objects import Map, Objects
-from crdt.types.register import RegisterStore
-from crdt.types.text import CHUNK, Text
+from gossamer.crdt.core.causal import Store
+from gossamer.crdt.core.errors import ChangeTooLarge
+from gossamer.crdt.core.hlc import RESTORED_STAMP
+from gossamer.crdt.core.path import Route
+from gossamer.crdt.core.value import VALUE_BYTES_MAX, unpack
+from gossamer.crdt.defaults import marks
+from gossamer.crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content, content_of, fingerprint
+from gossamer.crdt.sequence.difference import common_runs, difference
+from gossamer.crdt.sequence.nested import REVIVED, marker_of
+from gossamer.crdt.types.add_wins_set import Set
+from gossamer.crdt.types.bounded import Bounded
+from gossamer.crdt.types.counter import AMOUNT_MAX
+from gossamer.crdt.types.handle import HANDLES, Handle, Number
+from gossamer.crdt.types.list import List
+from gossamer.crdt.types.map import MapStore, delete
+from gossamer.crdt.types.objects import Map, Objects
+from gossamer.crdt.types.register import RegisterStore
+from gossamer.crdt.types.text import CHUNK, Text
 
 Steps: TypeAlias = Iterator[None]
 

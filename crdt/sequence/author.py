@@ -14,8 +14,8 @@ from itertools import chain
 from operator import attrgetter
 from typing import TypeAlias
 
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.sequence.spans import Span
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.sequence.spans import Span
 
 Element: TypeAlias = int  # ``number << INDEX_BITS | actor``, valid in this replica only; 0 stands for none
 Range: TypeAlias = tuple[int, int, int]  # an actor, and the numbers of its first and last element in the range

@@ -23,13 +23,13 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.array_parts import decoder, text_parts
-from crdt.core.causal import Ranks, Thaw
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
-from crdt.core.errors import InvalidBytes
-from crdt.sequence.author import Author, Element, first_of
-from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
-from crdt.sequence.spans import SPAN_LONG, Span, Spans
+from gossamer.crdt.core.array_parts import decoder, text_parts
+from gossamer.crdt.core.causal import Ranks, Thaw
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.sequence.author import Author, Element, first_of
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
+from gossamer.crdt.sequence.spans import SPAN_LONG, Span, Spans
 
 AFTER_PREVIOUS = 0  # the run is the right child of its actor's previous element
 AT_ROOT = 1

@@ -19,13 +19,13 @@ from typing import Annotated, Any, TypeAlias
 
 from msgspec import Meta
 
-from crdt.core.causal import Needs, Op, Owner
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.path import OFFSET_MAX, check_path
-from crdt.sequence.author import Range
-from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
-from crdt.sequence.spans import SPAN_MAX
+from gossamer.crdt.core.causal import Needs, Op, Owner
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.path import OFFSET_MAX, check_path
+from gossamer.crdt.sequence.author import Range
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
+from gossamer.crdt.sequence.spans import SPAN_MAX
 
 DISTANCE_MAX = 1 << 42
 RANGE_FIELDS = 5  # integers for each range of a removal

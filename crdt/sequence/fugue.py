@@ -18,10 +18,10 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 
-from crdt.core.actors import ActorTable
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from crdt.sequence.author import Author, Element, Range, first_of
-from crdt.sequence.spans import SPAN_MAX, Span, Spans
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
+from gossamer.crdt.sequence.author import Author, Element, Range, first_of
+from gossamer.crdt.sequence.spans import SPAN_MAX, Span, Spans
 
 Edge: TypeAlias = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
 RIGHT = 1

@@ -17,16 +17,16 @@ from typing import Annotated, Any, NamedTuple
 
 from msgspec import Meta, Struct
 
-from crdt.core.causal import Clock, Needs, Ranks, Thaw
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.path import OFFSET_MAX
-from crdt.sequence.author import Author, Element, Range
-from crdt.sequence.edits import DISTANCE_MAX, Insert, read_place
-from crdt.sequence.fugue import Edge
-from crdt.sequence.sequence import SequenceStore
-from crdt.sequence.spans import Span
-from crdt.sequence.union import align_purges, unite
+from gossamer.crdt.core.causal import Clock, Needs, Ranks, Thaw
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.path import OFFSET_MAX
+from gossamer.crdt.sequence.author import Author, Element, Range
+from gossamer.crdt.sequence.edits import DISTANCE_MAX, Insert, read_place
+from gossamer.crdt.sequence.fugue import Edge
+from gossamer.crdt.sequence.sequence import SequenceStore
+from gossamer.crdt.sequence.spans import Span
+from gossamer.crdt.sequence.union import align_purges, unite
 
 TURN_MAX = (1 << 63) - 1
 

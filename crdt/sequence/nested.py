@@ -15,19 +15,19 @@ from typing import Annotated, Any, ClassVar, NamedTuple
 
 from msgspec import Meta
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import STORES, Clock, Needs, Ranks, Seen, Store, Thaw, register, resolve
-from crdt.core.clock import INDEX_BITS, Dot
-from crdt.core.errors import InvalidBytes, UnknownOperation
-from crdt.core.path import OFFSET_MAX, SHORT_KEY, Name, Step
-from crdt.core.removal import Totals, TotalsPlain, check_totals, read_totals
-from crdt.core.slots import Slot, Slots, copy_slot
-from crdt.core.value import Value, check_packed, unpack
-from crdt.sequence import columns
-from crdt.sequence.author import Element, Range
-from crdt.sequence.edits import Erase, Insert
-from crdt.sequence.moves import MovableStore, Move
-from crdt.sequence.purge import Purge, finish_renumbering
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import STORES, Clock, Needs, Ranks, Seen, Store, Thaw, register, resolve
+from gossamer.crdt.core.clock import INDEX_BITS, Dot
+from gossamer.crdt.core.errors import InvalidBytes, UnknownOperation
+from gossamer.crdt.core.path import OFFSET_MAX, SHORT_KEY, Name, Step
+from gossamer.crdt.core.removal import Totals, TotalsPlain, check_totals, read_totals
+from gossamer.crdt.core.slots import Slot, Slots, copy_slot
+from gossamer.crdt.core.value import Value, check_packed, unpack
+from gossamer.crdt.sequence import columns
+from gossamer.crdt.sequence.author import Element, Range
+from gossamer.crdt.sequence.edits import Erase, Insert
+from gossamer.crdt.sequence.moves import MovableStore, Move
+from gossamer.crdt.sequence.purge import Purge, finish_renumbering
 
 OBJECT = 0xC1  # the first byte of a marker. MessagePack never uses it, so no value begins with it
 REVIVED = b"\xc1"  # the marker of an object that was removed, but has a surviving write

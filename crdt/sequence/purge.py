@@ -23,12 +23,12 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, TypeAlias
 
-from crdt.core.causal import Needs, check_limits, read_limits
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from crdt.sequence.author import Author, Element, Range, first_of
-from crdt.sequence.edits import Erase, merge_adjacent
-from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
-from crdt.sequence.spans import SPAN_LONG, Span, Spans
+from gossamer.crdt.core.causal import Needs, check_limits, read_limits
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
+from gossamer.crdt.sequence.author import Author, Element, Range, first_of
+from gossamer.crdt.sequence.edits import Erase, merge_adjacent
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
+from gossamer.crdt.sequence.spans import SPAN_LONG, Span, Spans
 
 RUNS_PER_SPAN = 10  # a span takes as much memory as this many runs of an ``Author``
 SMALL_RUNS = 10_000  # a sequence with no more memory than this many runs is renumbered at once, in about 10 ms

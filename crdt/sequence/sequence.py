@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, TypeAlias
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Clock, Op, Owner, Ranks, Rows, Seen, Store, Thaw, more_limits
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.path import Path
-from crdt.sequence import columns
-from crdt.sequence.author import Range
-from crdt.sequence.edits import RANGES_MAX, Erase, write_targets
-from crdt.sequence.fugue import Fugue
-from crdt.sequence.purge import Purge, finish_renumbering, known_children, purgeable
-from crdt.sequence.spans import Span
-from crdt.sequence.union import align_purges, unite
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Clock, Op, Owner, Ranks, Rows, Seen, Store, Thaw, more_limits
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.path import Path
+from gossamer.crdt.sequence import columns
+from gossamer.crdt.sequence.author import Range
+from gossamer.crdt.sequence.edits import RANGES_MAX, Erase, write_targets
+from gossamer.crdt.sequence.fugue import Fugue
+from gossamer.crdt.sequence.purge import Purge, finish_renumbering, known_children, purgeable
+from gossamer.crdt.sequence.spans import Span
+from gossamer.crdt.sequence.union import align_purges, unite
 
 PURGED_MAX = 128  # ranges in one purge, which then takes a few milliseconds
 

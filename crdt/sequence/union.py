@@ -11,12 +11,12 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from crdt.core.causal import Clock
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
-from crdt.sequence.author import Author, Element, Range, first_of
-from crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
-from crdt.sequence.purge import finish_renumbering, purge
-from crdt.sequence.spans import Span
+from gossamer.crdt.core.causal import Clock
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
+from gossamer.crdt.sequence.author import Author, Element, Range, first_of
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
+from gossamer.crdt.sequence.purge import finish_renumbering, purge
+from gossamer.crdt.sequence.spans import Span
 
 
 class Piece(NamedTuple):

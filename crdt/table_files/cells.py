@@ -9,12 +9,12 @@ from enum import Enum
 from functools import partial
 from typing import TypeAlias
 
-from crdt.core.value import Value
-from crdt.table_files.columns import Column
-from crdt.table_files.json_values import DECODER, from_json, read_bytes
-from crdt.table_files.problems import BadCell, quoted
-from crdt.table_files.times import DateReader, read_duration, read_time
-from crdt.typed.plain import plain
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.table_files.columns import Column
+from gossamer.crdt.table_files.json_values import DECODER, from_json, read_bytes
+from gossamer.crdt.table_files.problems import BadCell, quoted
+from gossamer.crdt.table_files.times import DateReader, read_duration, read_time
+from gossamer.crdt.typed.plain import plain
 
 ReadCell: TypeAlias = Callable[[str], Value]  # raises ``BadCell``
 

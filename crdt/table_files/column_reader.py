@@ -6,16 +6,16 @@ from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Any
 
-from crdt.core.value import Value
-from crdt.table_files.cells import reader_of
-from crdt.table_files.columns import Column
-from crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
-from crdt.table_files.json_values import from_json
-from crdt.table_files.numbers import NumberReader, is_number
-from crdt.table_files.problems import BadCell, quoted
-from crdt.table_files.sheet import MISSING, Sheet
-from crdt.table_files.times import UNIX_UNITS, DateReader, date_reader
-from crdt.table_files.workbook_cells import DateCell, ErrorCell, NumberCell
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.table_files.cells import reader_of
+from gossamer.crdt.table_files.columns import Column
+from gossamer.crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
+from gossamer.crdt.table_files.json_values import from_json
+from gossamer.crdt.table_files.numbers import NumberReader, is_number
+from gossamer.crdt.table_files.problems import BadCell, quoted
+from gossamer.crdt.table_files.sheet import MISSING, Sheet
+from gossamer.crdt.table_files.times import UNIX_UNITS, DateReader, date_reader
+from gossamer.crdt.table_files.workbook_cells import DateCell, ErrorCell, NumberCell
 
 NUMBER_KINDS = ("int", "float", "number", "decimal")
 DATE_KINDS = ("date", "datetime")

@@ -11,12 +11,12 @@ from enum import Flag
 from types import NoneType
 from typing import Any, Literal, TypeAlias
 
-from crdt.core.normal_forms import normalize
-from crdt.tables.shape import options_of
-from crdt.typed.converter import converter_of
-from crdt.typed.fields import constant_defaults, keys_of, model_fields, pydantic_leaf
-from crdt.typed.forms import Field, Form
-from crdt.typed.plain import plain
+from gossamer.crdt.core.normal_forms import normalize
+from gossamer.crdt.tables.shape import options_of
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.crdt.typed.fields import constant_defaults, keys_of, model_fields, pydantic_leaf
+from gossamer.crdt.typed.forms import Field, Form
+from gossamer.crdt.typed.plain import plain
 
 # "number" is an int or a float. "nested" is JSON. "any" is JSON if it can be read as that, and else text.
 Kind: TypeAlias = Literal[

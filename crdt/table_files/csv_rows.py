@@ -12,11 +12,11 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import count, islice
 
-from crdt.table_files.decoding import FileText
-from crdt.table_files.grid import Grid, GridRow, find_header, sheet_of
-from crdt.table_files.problems import BadFile, Problem
-from crdt.table_files.sheet import ExpectedNames, Sheet
-from crdt.table_files.source import ROW_CHARS_MAX
+from gossamer.crdt.table_files.decoding import FileText
+from gossamer.crdt.table_files.grid import Grid, GridRow, find_header, sheet_of
+from gossamer.crdt.table_files.problems import BadFile, Problem
+from gossamer.crdt.table_files.sheet import ExpectedNames, Sheet
+from gossamer.crdt.table_files.source import ROW_CHARS_MAX
 
 # The first one is in no file, so it wins where the header has a single name. Then "4,20" stays one cell.
 SEPARATORS = ("\udfff", ",", ";", "\t", "|")

@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterator
 from itertools import chain, islice
 
-from crdt.table_files.problems import BadFile, Problem, quoted
-from crdt.table_files.source import Source
+from gossamer.crdt.table_files.problems import BadFile, Problem, quoted
+from gossamer.crdt.table_files.source import Source
 
 SAVE_AS_UTF_8 = 'save it as "CSV UTF-8"'
 OTHER_CODE_PAGE = f"{SAVE_AS_UTF_8}, or name its code page, as in --encoding cp1250"

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from itertools import islice, pairwise
 from typing import NamedTuple, TypeAlias
 
-from crdt.table_files.formulas import unprotected
-from crdt.table_files.problems import BadFile, Problem, quoted
-from crdt.table_files.sheet import IGNORE_REMEDY, ExpectedNames, Sheet, SheetRow
+from gossamer.crdt.table_files.formulas import unprotected
+from gossamer.crdt.table_files.problems import BadFile, Problem, quoted
+from gossamer.crdt.table_files.sheet import IGNORE_REMEDY, ExpectedNames, Sheet, SheetRow
 
 GridRow: TypeAlias = tuple[int, list[str] | None]  # its number and its cells; None if its quotes do not match
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from itertools import count
 from typing import Any, NoReturn
 
-from crdt.table_files.decoding import FileText
-from crdt.table_files.json_values import DECODER
-from crdt.table_files.problems import BadCell, BadFile, Problem, Problems
-from crdt.table_files.sheet import MISSING, Sheet, SheetRow
-from crdt.table_files.source import ROW_CHARS_MAX
+from gossamer.crdt.table_files.decoding import FileText
+from gossamer.crdt.table_files.json_values import DECODER
+from gossamer.crdt.table_files.problems import BadCell, BadFile, Problem, Problems
+from gossamer.crdt.table_files.sheet import MISSING, Sheet, SheetRow
+from gossamer.crdt.table_files.source import ROW_CHARS_MAX
 
 KEYS_MAX = 1000  # each row gets a cell for each key of the file
 FORM_REMEDY = "write an array of objects, or one object on each line"

@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
-from crdt.core.value import Value
-from crdt.engine.json_values import escape_controls, is_tag
-from crdt.table_files.problems import BadCell, quoted
-from crdt.tables.shape import options_at
-from crdt.typed.forms import Form
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.json_values import escape_controls, is_tag
+from gossamer.crdt.table_files.problems import BadCell, quoted
+from gossamer.crdt.tables.shape import options_at
+from gossamer.crdt.typed.forms import Form
 
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 

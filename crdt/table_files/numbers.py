@@ -11,9 +11,9 @@ import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from decimal import Decimal
 
-from crdt.core.value import INT_MAX, INT_MIN, Value
-from crdt.table_files.columns import Kind
-from crdt.table_files.problems import BadCell, quoted
+from gossamer.crdt.core.value import INT_MAX, INT_MIN, Value
+from gossamer.crdt.table_files.columns import Kind
+from gossamer.crdt.table_files.problems import BadCell, quoted
 
 SAFE_DIGITS = 18  # always fit into 64 bits
 

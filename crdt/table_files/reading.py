@@ -12,20 +12,20 @@ from functools import partial
 from pathlib import PurePath
 from typing import IO, Any, NamedTuple
 
-from crdt.table_files.column_reader import NUMBER_KINDS
-from crdt.table_files.columns import Columns
-from crdt.table_files.csv_rows import read_csv
-from crdt.table_files.decoding import FileText
-from crdt.table_files.grid import Grid, find_header, sheet_of
-from crdt.table_files.ids import SeenIds
-from crdt.table_files.json_rows import is_json_file, read_json
-from crdt.table_files.numbers import share_decimal_mark
-from crdt.table_files.problems import BadFile, Problem, Problems
-from crdt.table_files.records import ImportedRecord, LookUp, RecordReader
-from crdt.table_files.sheet import ExpectedNames, Sheet, SheetHeader
-from crdt.table_files.source import Progress, Source
-from crdt.table_files.totals import column_of_total
-from crdt.table_files.workbook_rows import is_workbook, read_workbook
+from gossamer.crdt.table_files.column_reader import NUMBER_KINDS
+from gossamer.crdt.table_files.columns import Columns
+from gossamer.crdt.table_files.csv_rows import read_csv
+from gossamer.crdt.table_files.decoding import FileText
+from gossamer.crdt.table_files.grid import Grid, find_header, sheet_of
+from gossamer.crdt.table_files.ids import SeenIds
+from gossamer.crdt.table_files.json_rows import is_json_file, read_json
+from gossamer.crdt.table_files.numbers import share_decimal_mark
+from gossamer.crdt.table_files.problems import BadFile, Problem, Problems
+from gossamer.crdt.table_files.records import ImportedRecord, LookUp, RecordReader
+from gossamer.crdt.table_files.sheet import ExpectedNames, Sheet, SheetHeader
+from gossamer.crdt.table_files.source import Progress, Source
+from gossamer.crdt.table_files.totals import column_of_total
+from gossamer.crdt.table_files.workbook_rows import is_workbook, read_workbook
 
 JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 

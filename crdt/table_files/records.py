@@ -7,18 +7,18 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value, canonical, check_key
-from crdt.table_files.column_reader import ColumnReader
-from crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
-from crdt.table_files.ids import SeenIds
-from crdt.table_files.numbers import lost_digits
-from crdt.table_files.problems import BadCell, Problem, quoted
-from crdt.table_files.sheet import IGNORE_REMEDY, MISSING, Batch, Sheet, SheetHeader
-from crdt.table_files.workbook_cells import ErrorCell, NumberCell
-from crdt.tables.flat import are_rows
-from crdt.tables.model import model_of
-from crdt.typed.differences import differences
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value, canonical, check_key
+from gossamer.crdt.table_files.column_reader import ColumnReader
+from gossamer.crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
+from gossamer.crdt.table_files.ids import SeenIds
+from gossamer.crdt.table_files.numbers import lost_digits
+from gossamer.crdt.table_files.problems import BadCell, Problem, quoted
+from gossamer.crdt.table_files.sheet import IGNORE_REMEDY, MISSING, Batch, Sheet, SheetHeader
+from gossamer.crdt.table_files.workbook_cells import ErrorCell, NumberCell
+from gossamer.crdt.tables.flat import are_rows
+from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.typed.differences import differences
 
 Fields: TypeAlias = dict[str, Value]
 LookUp: TypeAlias = Callable[[list[str]], Mapping[str, Value]]  # returns the stored records among these ids

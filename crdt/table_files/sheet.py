@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
-from crdt.table_files.columns import Column, Columns, id_column_beside, loosely
-from crdt.table_files.problems import Problem, Problems, quoted
+from gossamer.crdt.table_files.columns import Column, Columns, id_column_beside, loosely
+from gossamer.crdt.table_files.problems import Problem, Problems, quoted
 
 MISSING: Any = object()  # the cell of a key that a JSON object lacks
 IGNORE_REMEDY = "--ignore-other-columns leaves it out"

@@ -13,7 +13,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
-from crdt.table_files.problems import BadCell, quoted
+from gossamer.crdt.table_files.problems import BadCell, quoted
 
 DATE_REMEDY = "write it as 2026-12-31 (YYYY-MM-DD in a spreadsheet), or give --date-format, such as %m/%d/%y"
 SERIAL_REMEDY = "if it is a serial date, format its column as YYYY-MM-DD in the spreadsheet, and save the file again"

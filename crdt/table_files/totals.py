@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 
-from crdt.table_files.column_reader import ColumnReader
-from crdt.table_files.problems import BadCell
-from crdt.table_files.sheet import MISSING, Sheet
+from gossamer.crdt.table_files.column_reader import ColumnReader
+from gossamer.crdt.table_files.problems import BadCell
+from gossamer.crdt.table_files.sheet import MISSING, Sheet
 
 EXPONENT_MAX = 308  # as for a float
 

@@ -7,7 +7,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
-from crdt.table_files.problems import BadCell, quoted
+from gossamer.crdt.table_files.problems import BadCell, quoted
 
 DIGITS_KEPT = 15  # by a spreadsheet, in a number
 UNCOMPUTED = "=…"

@@ -17,11 +17,11 @@ from itertools import islice
 from tempfile import TemporaryFile
 from typing import Any
 
-from crdt.table_files.decoding import SAVE_AS_UTF_8
-from crdt.table_files.grid import Grid, GridRow
-from crdt.table_files.problems import BadFile, Problem, quoted
-from crdt.table_files.source import Source
-from crdt.table_files.workbook_cells import UNCOMPUTED, ErrorCell, text_of
+from gossamer.crdt.table_files.decoding import SAVE_AS_UTF_8
+from gossamer.crdt.table_files.grid import Grid, GridRow
+from gossamer.crdt.table_files.problems import BadFile, Problem, quoted
+from gossamer.crdt.table_files.source import Source
+from gossamer.crdt.table_files.workbook_cells import UNCOMPUTED, ErrorCell, text_of
 
 ZIP_MARK = b"PK\x03\x04"  # .xlsx, but also .ods and other archives
 OLD_WORKBOOK_MARK = b"\xd0\xcf\x11\xe0"  # .xls, and any workbook with a password

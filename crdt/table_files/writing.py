@@ -9,12 +9,12 @@ import re
 from collections.abc import Iterable, Sequence
 from types import NoneType
 
-from crdt.core.value import Value
-from crdt.engine.json_values import tagged
-from crdt.table_files.cells import is_json
-from crdt.table_files.columns import Column
-from crdt.table_files.formulas import all_protected, protected
-from crdt.table_files.json_values import to_json
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.json_values import tagged
+from gossamer.crdt.table_files.cells import is_json
+from gossamer.crdt.table_files.columns import Column
+from gossamer.crdt.table_files.formulas import all_protected, protected
+from gossamer.crdt.table_files.json_values import to_json
 
 BYTE_ORDER_MARK = "\ufeff"  # without it, Excel reads UTF-8 in the code page of its machine
 

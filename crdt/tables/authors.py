@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.hlc import CLOCK_SET_S, DEFAULT_STAMPS, LOGICAL_BITS, WEAK_STAMP_MAX, WEAK_STAMPS
-from crdt.core.marks import TABLE_MARKS
-from crdt.engine.writer import DocumentWriter
-from crdt.tables.reading import CHANGED, StoredRecord
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore, Written
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.hlc import CLOCK_SET_S, DEFAULT_STAMPS, LOGICAL_BITS, WEAK_STAMP_MAX, WEAK_STAMPS
+from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.reading import CHANGED, StoredRecord
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore, Written
 
 
 class FieldAuthor(NamedTuple):

@@ -23,9 +23,9 @@ from uuid import UUID
 
 import msgspec
 
-from crdt.tables.model import stored_form
-from crdt.tables.query import NO_VALUE, UNORDERED, order_key, sort_key
-from crdt.typed.plain import unchecked_plain
+from gossamer.crdt.tables.model import stored_form
+from gossamer.crdt.tables.query import NO_VALUE, UNORDERED, order_key, sort_key
+from gossamer.crdt.typed.plain import unchecked_plain
 
 Cell: TypeAlias = int | float | str | bytes | None
 Affinity: TypeAlias = Literal["TEXT", "INTEGER", "REAL", ""]  # the declared type of a column, to which SQLite converts

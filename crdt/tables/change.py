@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Generic, NamedTuple, TypeVar
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables.edits import is_equal
-from crdt.tables.model import Model, known_fields
-from crdt.tables.reading import ABSENT
-from crdt.tables.unfit import UnfitLog
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.edits import is_equal
+from gossamer.crdt.tables.model import Model, known_fields
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.crdt.tables.unfit import UnfitLog
 
 Record = TypeVar("Record")
 

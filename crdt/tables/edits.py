@@ -13,17 +13,17 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple, TypeAlias
 
-from crdt.core.errors import InvalidValue
-from crdt.core.path import Name
-from crdt.core.value import Value, canonical
-from crdt.sequence.nested import ListStore
-from crdt.tables.model import Sources
-from crdt.tables.reading import StoredRecord
-from crdt.tables.shape import REGISTER, Shape
-from crdt.types.elements import names_in, remove_at
-from crdt.types.list import List
-from crdt.types.objects import Map
-from crdt.types.placeholders import EMPTY
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.path import Name
+from gossamer.crdt.core.value import Value, canonical
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.tables.model import Sources
+from gossamer.crdt.tables.reading import StoredRecord
+from gossamer.crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.types.elements import names_in, remove_at
+from gossamer.crdt.types.list import List
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.placeholders import EMPTY
 
 Matches: TypeAlias = dict[int, int]  # from indices of one list to those of another
 # Returns a key by which items are matched, such as their content or their id, or None if the item has no such key.

@@ -13,18 +13,18 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import filterfalse
 
-from crdt.core.blocks import LIVE, position_of
-from crdt.core.errors import InvalidValue
-from crdt.core.hlc import LOGICAL_BITS
-from crdt.core.marks import RECORDS, TABLE_MARKS
-from crdt.core.paged import Paged
-from crdt.core.value import KEY_BYTES_MAX, check_key
-from crdt.defaults.marks import group_of, shown_at
-from crdt.engine.writer import DocumentWriter
-from crdt.tables.flat import delete_rows, plain_record
-from crdt.tables.reading import ABSENT, CHANGED, PARTS, maps_of
-from crdt.tables.writing import delete_record, remove_remnants, write_together
-from crdt.types.map import MapStore, delete
+from gossamer.crdt.core.blocks import LIVE, position_of
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.hlc import LOGICAL_BITS
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
+from gossamer.crdt.core.paged import Paged
+from gossamer.crdt.core.value import KEY_BYTES_MAX, check_key
+from gossamer.crdt.defaults.marks import group_of, shown_at
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.flat import delete_rows, plain_record
+from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, maps_of
+from gossamer.crdt.tables.writing import delete_record, remove_remnants, write_together
+from gossamer.crdt.types.map import MapStore, delete
 
 EXPIRED_TOGETHER = 256  # records in one change, which a replica applies without a pause
 

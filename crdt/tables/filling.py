@@ -9,19 +9,19 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.marks import TABLE_MARKS, key_for
-from crdt.core.value import Value, pack
-from crdt.engine.writer import DocumentWriter
-from crdt.tables.edits import is_equal
-from crdt.tables.ignored_writes import ignored_write
-from crdt.tables.model import Model, stored_form
-from crdt.tables.reading import CHANGED, FILLED, PARTS, StoredRecord
-from crdt.tables.shape import Shape
-from crdt.tables.writing import expand_plain_value, weak_stamp, write_together
-from crdt.typed.packing import describe
-from crdt.types.map import delete
-from crdt.types.register import assign
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.marks import TABLE_MARKS, key_for
+from gossamer.crdt.core.value import Value, pack
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.edits import is_equal
+from gossamer.crdt.tables.ignored_writes import ignored_write
+from gossamer.crdt.tables.model import Model, stored_form
+from gossamer.crdt.tables.reading import CHANGED, FILLED, PARTS, StoredRecord
+from gossamer.crdt.tables.shape import Shape
+from gossamer.crdt.tables.writing import expand_plain_value, weak_stamp, write_together
+from gossamer.crdt.typed.packing import describe
+from gossamer.crdt.types.map import delete
+from gossamer.crdt.types.register import assign
 
 
 class Filler:

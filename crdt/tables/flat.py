@@ -15,14 +15,14 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.blocks import EMPTY, NULL, Block, index_at, mentions_any, position_of
-from crdt.core.causal import Op
-from crdt.core.clock import INDEX_BITS
-from crdt.core.hlc import WEAK_STAMPS
-from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, is_reserved
-from crdt.core.paged import END, FEW_KEYS, Paged
-from crdt.core.path import SHORT_KEY
-from crdt.core.rows import (
+from gossamer.crdt.core.blocks import EMPTY, NULL, Block, index_at, mentions_any, position_of
+from gossamer.crdt.core.causal import Op
+from gossamer.crdt.core.clock import INDEX_BITS
+from gossamer.crdt.core.hlc import WEAK_STAMPS
+from gossamer.crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, is_reserved
+from gossamer.crdt.core.paged import END, FEW_KEYS, Paged
+from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.rows import (
     FIELDS_MAX,
     PACKED_NONE,
     is_row,
@@ -32,14 +32,14 @@ from crdt.core.rows import (
     single_values,
     single_write,
 )
-from crdt.core.value import Value, are_plain, unpack
-from crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, PackedCreations
-from crdt.engine.paging import page_if_large
-from crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
-from crdt.tables.reading import ABSENT, PARTS, SHAPES_CACHED, StoredRecord, created_parts, maps_of
-from crdt.tables.shape import REGISTER, Shape
-from crdt.types.map import Delete, MapStore
-from crdt.types.register import RegisterStore, Write
+from gossamer.crdt.core.value import Value, are_plain, unpack
+from gossamer.crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, PackedCreations
+from gossamer.crdt.engine.paging import page_if_large
+from gossamer.crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
+from gossamer.crdt.tables.reading import ABSENT, PARTS, SHAPES_CACHED, StoredRecord, created_parts, maps_of
+from gossamer.crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.types.map import Delete, MapStore
+from gossamer.crdt.types.register import RegisterStore, Write
 
 READ_TOGETHER = 512
 CREATED_BYTES_MAX = 64 << 10  # size of the values in one change, so that it fits a frame with its ids and names

@@ -32,7 +32,7 @@ new_lock: Callable[[], Lock] = _NoLock
 
 
 def provide(log_warning: Callable[[str], None], make_lock: Callable[[], Lock]) -> None:
-    """Set ``warn`` and ``new_lock``. A node does so, and ``gossamer.crdt`` for documents without one."""
+    """Set ``warn`` and ``new_lock``. ``gossamer.crdt`` does so when it is imported."""
     global warn, new_lock
     warn = log_warning
     new_lock = make_lock

@@ -15,9 +15,9 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, NoReturn, TypeVar
 from weakref import WeakValueDictionary
 
-from crdt.tables.mirror import Mirror
-from crdt.tables.mirror_database import Failure
-from crdt.tables.mirror_table import MirrorTable
+from gossamer.crdt.tables.mirror import Mirror
+from gossamer.crdt.tables.mirror_database import Failure
+from gossamer.crdt.tables.mirror_table import MirrorTable
 
 T = TypeVar("T")
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables.edits import is_equal, match_items
-from crdt.tables.model import PlainModel
-from crdt.tables.reading import ABSENT
-from crdt.tables.shape import Shape
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.edits import is_equal, match_items
+from gossamer.crdt.tables.model import PlainModel
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.crdt.tables.shape import Shape
 
 Path = tuple[str | int, ...]
 

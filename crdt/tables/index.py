@@ -28,28 +28,28 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from crdt.core.blocks import Block, position_of, unshared
-from crdt.core.errors import InvalidValue
-from crdt.core.marks import DEFAULT_MARKS
-from crdt.core.paged import blocks_of, keys_in_memory
-from crdt.core.value import Value
-from crdt.engine.paging import is_large
-from crdt.engine.writer import DocumentWriter
-from crdt.tables.cells import AWARE, HASHED, NAIVE
-from crdt.tables.flat import plain_record, plain_records, search_blocks, stored_ids
-from crdt.tables.index_backlog import Backlog, Positions
-from crdt.tables.mirror import Mirror
-from crdt.tables.model import Model, PlainModel
-from crdt.tables.query import ALL, Query
-from crdt.tables.reading import ABSENT, ids_in, maps_of
-from crdt.tables.unfit import UnfitLog
-from crdt.types.map import MapStore
+from gossamer.crdt.core.blocks import Block, position_of, unshared
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.marks import DEFAULT_MARKS
+from gossamer.crdt.core.paged import blocks_of, keys_in_memory
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.paging import is_large
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.cells import AWARE, HASHED, NAIVE
+from gossamer.crdt.tables.flat import plain_record, plain_records, search_blocks, stored_ids
+from gossamer.crdt.tables.index_backlog import Backlog, Positions
+from gossamer.crdt.tables.mirror import Mirror
+from gossamer.crdt.tables.model import Model, PlainModel
+from gossamer.crdt.tables.query import ALL, Query
+from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
+from gossamer.crdt.tables.unfit import UnfitLog
+from gossamer.crdt.types.map import MapStore
 
 if TYPE_CHECKING:
-    from crdt.tables.ids_view import IdsView
-    from crdt.tables.lookup import Lookup
-    from crdt.tables.mirror_table import MirrorTable, Summary
-    from crdt.tables.signature import Signature
+    from gossamer.crdt.tables.ids_view import IdsView
+    from gossamer.crdt.tables.lookup import Lookup
+    from gossamer.crdt.tables.mirror_table import MirrorTable, Summary
+    from gossamer.crdt.tables.signature import Signature
 
 T = TypeVar("T")
 
@@ -288,8 +288,8 @@ class Index:
     @cached_property
     def _fills_in_place(self) -> bool:
         """Whether rows can get new cells alone. With validators, reading a record again may change any cell."""
-        from crdt.tables.mirror_database import CAN_ADD_IN_PLACE
-        from crdt.tables.outline import has_validators
+        from gossamer.crdt.tables.mirror_database import CAN_ADD_IN_PLACE
+        from gossamer.crdt.tables.outline import has_validators
 
         return CAN_ADD_IN_PLACE and not (isinstance(self.model, Model) and has_validators(self.model))
 
@@ -319,7 +319,7 @@ class Index:
                 database.drop(name)
 
     def _new_table(self) -> MirrorTable:
-        from crdt.tables.mirror_table import MirrorTable
+        from gossamer.crdt.tables.mirror_table import MirrorTable
 
         self._name = self.mirror.register(self._name, self)  # another thread may have dropped it since this query began
         database = self.mirror.database
@@ -377,7 +377,7 @@ class Index:
 
     def ids(self, doc: DocumentWriter) -> KeysView[str]:
         """The ids of all valid records in their order. The result does not follow later changes."""
-        from crdt.tables.ids_view import FIRST_IDS, IdsView
+        from gossamer.crdt.tables.ids_view import FIRST_IDS, IdsView
 
         def view_of(table: MirrorTable) -> KeysView[str]:
             if table.summary.valid <= FIRST_IDS:
@@ -428,8 +428,8 @@ class Index:
         return errors
 
     def _lookup(self, doc: DocumentWriter, table: MirrorTable, query: Query, summed: str | None = None) -> Lookup:
-        from crdt.tables.lookup import Lookup
-        from crdt.tables.scanned_fields import fields_to_store
+        from gossamer.crdt.tables.lookup import Lookup
+        from gossamer.crdt.tables.scanned_fields import fields_to_store
 
         def read(ids: list[str]) -> list[Any]:
             plains = plain_records(doc, self.key, ids)
@@ -548,8 +548,8 @@ class Index:
             return summary is not None
 
     def _usable_summary(self, notes: Mapping[str, bytes]) -> Summary | None:
-        from crdt.tables.mirror_table import Summary
-        from crdt.tables.scanned_fields import scannable_fields
+        from gossamer.crdt.tables.mirror_table import Summary
+        from gossamer.crdt.tables.scanned_fields import scannable_fields
 
         summary = msgspec.msgpack.decode(notes["summary"], type=Summary)
         if any(HASHED in kinds for kinds in summary.kinds):
@@ -559,7 +559,7 @@ class Index:
         return summary
 
     def _continue_with(self, doc: DocumentWriter, summary: Summary, notes: Mapping[str, bytes]) -> MirrorTable:
-        from crdt.tables.mirror_table import MirrorTable
+        from gossamer.crdt.tables.mirror_table import MirrorTable
 
         table = MirrorTable(self.mirror.database, self._name, self.model, summary)
         ids, ranges = _decode_ids_and_ranges(notes["stale"])
@@ -591,7 +591,7 @@ class Index:
 
     def _resume_from(self, doc: DocumentWriter, name: str) -> bool:
         """Begin with the rows under ``name``, if this model only adds fields to theirs. Returns whether it does."""
-        from crdt.tables.signature import Signature
+        from gossamer.crdt.tables.signature import Signature
 
         assert self._signature is not None
         database = self.mirror.database
@@ -684,7 +684,7 @@ class Index:
 
         Queries do not wait for this check, and use the unchecked rows meanwhile.
         """
-        from crdt.tables.mirror_database import Failure
+        from gossamer.crdt.tables.mirror_database import Failure
 
         with self.mirror.lock:
             if not self.has_unchecked:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
 from typing import TypeAlias
 
-from crdt.core.blocks import position_of
-from crdt.core.paged import END
-from crdt.core.value import Value
+from gossamer.crdt.core.blocks import position_of
+from gossamer.crdt.core.paged import END
+from gossamer.crdt.core.value import Value
 
 LOADED_MAX = 32_768  # records of a bulk load that wait in memory, about 15 MB. Further ones are read from the table
 

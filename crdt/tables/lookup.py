@@ -15,7 +15,7 @@ from decimal import Decimal
 from itertools import islice
 from typing import Any
 
-from crdt.tables.cells import (
+from gossamer.crdt.tables.cells import (
     HASHED,
     IN_RECORD,
     LONG,
@@ -28,9 +28,9 @@ from crdt.tables.cells import (
     key_of,
     least_key,
 )
-from crdt.tables.flat import READ_TOGETHER
-from crdt.tables.mirror_table import MirrorTable, Span
-from crdt.tables.query import Query, Range
+from gossamer.crdt.tables.flat import READ_TOGETHER
+from gossamer.crdt.tables.mirror_table import MirrorTable, Span
+from gossamer.crdt.tables.query import Query, Range
 
 GROWTH = 4  # each round of a search examines this many times the rows of the round before
 FIRST_ROWS = 64  # rows that the first round counts in each span

@@ -9,13 +9,13 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
-from crdt.engine.writer import DocumentWriter
-from crdt.tables import host
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables import host
 
 # SQLite is imported at the first query, so that a program without tables does not load it.
 if TYPE_CHECKING:
-    from crdt.tables.mirror_database import Connection, MirrorDatabase, Snapshot
-    from crdt.tables.mirror_table import MirrorTable
+    from gossamer.crdt.tables.mirror_database import Connection, MirrorDatabase, Snapshot
+    from gossamer.crdt.tables.mirror_table import MirrorTable
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ class Mirror(Generic[IndexT]):
     @property
     def database(self) -> MirrorDatabase:
         if self._database is None:
-            from crdt.tables.mirror_database import Connection, MirrorDatabase
+            from gossamer.crdt.tables.mirror_database import Connection, MirrorDatabase
 
             self._database = MirrorDatabase(Connection())
         return self._database
@@ -82,7 +82,7 @@ class Mirror(Generic[IndexT]):
             on_failure = self._on_failure
             if on_failure is None:
                 return work()
-            from crdt.tables.mirror_database import Failure
+            from gossamer.crdt.tables.mirror_database import Failure
 
             try:
                 return work()
@@ -133,7 +133,7 @@ class Mirror(Generic[IndexT]):
 
         Raises ``Failure``, and the mirror stays in memory then.
         """
-        from crdt.tables.mirror_database import MirrorDatabase
+        from gossamer.crdt.tables.mirror_database import MirrorDatabase
 
         with self.lock:
             if self._database is not None:
@@ -144,7 +144,7 @@ class Mirror(Generic[IndexT]):
 
     def move_to_memory(self) -> None:
         """Close its file, and continue with a copy of the rows. The caller must delete the file, which lacks notes."""
-        from crdt.tables.mirror_database import Connection, Failure, MirrorDatabase
+        from gossamer.crdt.tables.mirror_database import Connection, Failure, MirrorDatabase
 
         with self.lock:
             copy = Connection()
@@ -194,7 +194,7 @@ class Mirror(Generic[IndexT]):
 
     def sync(self) -> None:
         """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, so call it on a thread."""
-        from crdt.tables.mirror_database import Failure
+        from gossamer.crdt.tables.mirror_database import Failure
 
         # The copying needs no lock, so queries continue. Only the emptying of the log makes them wait.
         with self._file_lock, suppress(Failure):
@@ -210,7 +210,7 @@ class Mirror(Generic[IndexT]):
 
     def drop_unused(self) -> bool:
         """Delete the rows that an earlier process has left, and no index uses. Returns False if it is damaged."""
-        from crdt.tables.mirror_database import Failure
+        from gossamer.crdt.tables.mirror_database import Failure
 
         with self.lock:
             try:

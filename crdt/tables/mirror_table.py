@@ -23,8 +23,8 @@ from weakref import WeakSet
 
 import msgspec
 
-from crdt.core.blocks import position_of
-from crdt.tables.cells import (
+from gossamer.crdt.core.blocks import position_of
+from gossamer.crdt.tables.cells import (
     EXACT,
     IN_CELL,
     NO_KEY,
@@ -36,10 +36,10 @@ from crdt.tables.cells import (
     indexed_cells_of,
     scanned_cells_of,
 )
-from crdt.tables.flat import READ_TOGETHER
-from crdt.tables.mirror_database import UNFIT, MirrorDatabase, quoted
-from crdt.tables.model import PlainModel
-from crdt.tables.sql_tables import Column, columns_of
+from gossamer.crdt.tables.flat import READ_TOGETHER
+from gossamer.crdt.tables.mirror_database import UNFIT, MirrorDatabase, quoted
+from gossamer.crdt.tables.model import PlainModel
+from gossamer.crdt.tables.sql_tables import Column, columns_of
 
 ROWS_TOGETHER = 64  # rows that one statement inserts, or fetches in a walk downwards
 PARAMETERS_MAX = 999  # SQLite's limit per statement before 3.32

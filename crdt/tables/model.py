@@ -22,21 +22,21 @@ from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value, check_key
-from crdt.tables.query import Query, Range, require_one_kind, zero_of
-from crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, without_none
-from crdt.tables.unstable_defaults import UnstableDefaults
-from crdt.typed.conversion import Mismatch, build
-from crdt.typed.converter import Converter, converter_of
-from crdt.typed.differences import Difference, is_same_class
-from crdt.typed.fields import TYPES_CACHED, has_fields, keys_of, written_key
-from crdt.typed.forms import Form
-from crdt.typed.hints import type_name
-from crdt.typed.packing import describe, pack
-from crdt.typed.plain import SCALARS, unchecked_plain
-from crdt.typed.round_trip import changes, refuse_losses
-from crdt.types.placeholders import EMPTY
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value, check_key
+from gossamer.crdt.tables.query import Query, Range, require_one_kind, zero_of
+from gossamer.crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, without_none
+from gossamer.crdt.tables.unstable_defaults import UnstableDefaults
+from gossamer.crdt.typed.conversion import Mismatch, build
+from gossamer.crdt.typed.converter import Converter, converter_of
+from gossamer.crdt.typed.differences import Difference, is_same_class
+from gossamer.crdt.typed.fields import TYPES_CACHED, has_fields, keys_of, written_key
+from gossamer.crdt.typed.forms import Form
+from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.packing import describe, pack
+from gossamer.crdt.typed.plain import SCALARS, unchecked_plain
+from gossamer.crdt.typed.round_trip import changes, refuse_losses
+from gossamer.crdt.types.placeholders import EMPTY
 
 CHECKED_TOGETHER = 256  # records that are read back at once. More objects would start Python's garbage collector
 _TYPED_KINDS = frozenset({"leaf", "choice", "union", "list", "tuple", "dict", "structure"})

@@ -20,12 +20,19 @@ from uuid import UUID
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables.model import Model, stored_form
-from crdt.tables.shape import Shape, is_marker
-from crdt.typed.fields import TYPES_CACHED, declared_defaults, empty_defaults, keys_of, model_fields, pydantic_leaf
-from crdt.typed.forms import Form
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.model import Model, stored_form
+from gossamer.crdt.tables.shape import Shape, is_marker
+from gossamer.crdt.typed.fields import (
+    TYPES_CACHED,
+    declared_defaults,
+    empty_defaults,
+    keys_of,
+    model_fields,
+    pydantic_leaf,
+)
+from gossamer.crdt.typed.forms import Form
 
 LEAVES: dict[str, type] = {
     cls.__name__: cls

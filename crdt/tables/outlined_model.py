@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables.model import known_fields
-from crdt.tables.outline import LIMITS, FieldOutline, Outline, ShapeOutline, TypeOutline
-from crdt.tables.shape import Shape
-from crdt.typed.plain import is_same
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.model import known_fields
+from gossamer.crdt.tables.outline import LIMITS, FieldOutline, Outline, ShapeOutline, TypeOutline
+from gossamer.crdt.tables.shape import Shape
+from gossamer.crdt.typed.plain import is_same
 
 # All clients of a process share the cache. Indexes are kept by model object, so an outline that was evicted gets a new
 # index at its next use.

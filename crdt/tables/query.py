@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Any, TypeAlias
 from uuid import UUID
 
-from crdt.core.errors import InvalidValue
+from gossamer.crdt.core.errors import InvalidValue
 
 Getter: TypeAlias = Callable[[str, str], Any]  # the value of a field, by the id of its record and its name
 SortKey: TypeAlias = tuple[str, Any]  # what kind of value it is, and a value that compares with the others of its kind

@@ -28,21 +28,21 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.hlc import EXPANDED_STAMP, WEAK_STAMPS
-from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, key_for
-from crdt.core.path import Name
-from crdt.core.value import Value, pack, unpack
-from crdt.defaults.copies import excess
-from crdt.defaults.marks import Keys, shown_at
-from crdt.engine.writer import DocumentWriter
-from crdt.sequence.nested import REVIVED, ListStore
-from crdt.types.counter import CounterStore
-from crdt.types.elements import names_in
-from crdt.types.map import MapStore
-from crdt.types.placeholders import EMPTY
-from crdt.types.register import RegisterStore, Written, is_weak
-from crdt.types.text import TextStore
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.hlc import EXPANDED_STAMP, WEAK_STAMPS
+from gossamer.crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.path import Name
+from gossamer.crdt.core.value import Value, pack, unpack
+from gossamer.crdt.defaults.copies import excess
+from gossamer.crdt.defaults.marks import Keys, shown_at
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.sequence.nested import REVIVED, ListStore
+from gossamer.crdt.types.counter import CounterStore
+from gossamer.crdt.types.elements import names_in
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.placeholders import EMPTY
+from gossamer.crdt.types.register import RegisterStore, Written, is_weak
+from gossamer.crdt.types.text import TextStore
 
 PARTS = "parts"
 CHANGED = "changed"

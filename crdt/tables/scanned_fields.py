@@ -13,15 +13,15 @@ from inspect import getattr_static, isdatadescriptor, isfunction, ismemberdescri
 from itertools import islice
 from typing import Any
 
-from crdt.tables.cells import is_long
-from crdt.tables.mirror_table import MirrorTable
-from crdt.tables.model import Model, PlainModel
-from crdt.tables.outline import has_validators, outline_of
-from crdt.tables.outlined_model import OutlinedModel
-from crdt.tables.query import Query, Range
-from crdt.tables.shape import without_none
-from crdt.tables.sql_tables import columns_of
-from crdt.typed.fields import TYPES_CACHED, factories_of
+from gossamer.crdt.tables.cells import is_long
+from gossamer.crdt.tables.mirror_table import MirrorTable
+from gossamer.crdt.tables.model import Model, PlainModel
+from gossamer.crdt.tables.outline import has_validators, outline_of
+from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.tables.query import Query, Range
+from gossamer.crdt.tables.shape import without_none
+from gossamer.crdt.tables.sql_tables import columns_of
+from gossamer.crdt.typed.fields import TYPES_CACHED, factories_of
 
 ROWS_MIN = 1000  # a smaller table is read in a few milliseconds
 FIELDS_MAX = 32  # for each table; this bounds what scanned fields add to a write

@@ -14,15 +14,15 @@ from functools import cached_property
 from types import NoneType
 from typing import Annotated, Any, get_args, get_origin
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.typed.fields import keys_of, model_fields
-from crdt.typed.forms import Field, Form
-from crdt.typed.hints import Unresolved, type_name
-from crdt.types.counter import Counter
-from crdt.types.handle import Handle
-from crdt.types.placeholders import EMPTY
-from crdt.types.text import Text
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.typed.fields import keys_of, model_fields
+from gossamer.crdt.typed.forms import Field, Form
+from gossamer.crdt.typed.hints import Unresolved, type_name
+from gossamer.crdt.types.counter import Counter
+from gossamer.crdt.types.handle import Handle
+from gossamer.crdt.types.placeholders import EMPTY
+from gossamer.crdt.types.text import Text
 
 
 class Shape:

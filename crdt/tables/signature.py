@@ -13,14 +13,14 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.tables.model import Model, PlainModel
-from crdt.tables.outline import FieldOutline, outline_of, shape_outlines
-from crdt.tables.outlined_model import OutlinedModel
-from crdt.tables.scanned_fields import is_plain
-from crdt.tables.sql_tables import columns_of
-from crdt.typed.fields import TYPES_CACHED
-from crdt.typed.forms import Form
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.tables.model import Model, PlainModel
+from gossamer.crdt.tables.outline import FieldOutline, outline_of, shape_outlines
+from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.tables.scanned_fields import is_plain
+from gossamer.crdt.tables.sql_tables import columns_of
+from gossamer.crdt.typed.fields import TYPES_CACHED
+from gossamer.crdt.typed.forms import Form
 
 _LIBRARIES = ("msgspec", "pydantic")
 

@@ -6,8 +6,8 @@ import re
 import sqlite3
 from decimal import MAX_PREC, Context, Decimal
 
-from crdt.core.normal_forms import normalize
-from crdt.tables.cells import Cell
+from gossamer.crdt.core.normal_forms import normalize
+from gossamer.crdt.tables.cells import Cell
 
 _ACCENTS = re.compile(r"[\u0300-\u036f]")  # the marks of other blocks, such as Indic vowels, are parts of letters
 _LEADING_NUMBER = re.compile(r"\s*[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?", re.ASCII)

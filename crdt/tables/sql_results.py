@@ -11,17 +11,17 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.tables.cells import Cell
-from crdt.tables.model import has_int_keys, stored_form
-from crdt.tables.shape import options_at, options_of, without_none
-from crdt.tables.sql_tables import ID_COLUMN
-from crdt.typed.conversion import Mismatch
-from crdt.typed.converter import converter_of
-from crdt.typed.fields import written_key
-from crdt.typed.forms import Form
-from crdt.typed.hints import type_name
-from crdt.typed.packing import describe
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.model import has_int_keys, stored_form
+from gossamer.crdt.tables.shape import options_at, options_of, without_none
+from gossamer.crdt.tables.sql_tables import ID_COLUMN
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.crdt.typed.fields import written_key
+from gossamer.crdt.typed.forms import Form
+from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.packing import describe
 
 _NESTED = ("list", "tuple", "dict", "structure", "model")
 

@@ -8,13 +8,13 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables.cells import Affinity, Cell, cell_of
-from crdt.tables.model import Model, PlainModel
-from crdt.tables.outline import TypeOutline, outline_of
-from crdt.tables.outlined_model import OutlinedModel
-from crdt.typed.fields import TYPES_CACHED
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.cells import Affinity, Cell, cell_of
+from gossamer.crdt.tables.model import Model, PlainModel
+from gossamer.crdt.tables.outline import TypeOutline, outline_of
+from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.typed.fields import TYPES_CACHED
 
 ID_COLUMN = "_id"
 _JSON_OF_PARAMETER = re.compile(r"json\w*\s*\(\s*\?", re.IGNORECASE)

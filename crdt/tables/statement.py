@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
-from crdt.core.errors import InvalidValue
-from crdt.tables.cells import Cell
-from crdt.tables.mirror_database import Connection, Snapshot, quoted
-from crdt.tables.sql_functions import add_functions
-from crdt.tables.sql_tables import ID_COLUMN
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.mirror_database import Connection, Snapshot, quoted
+from gossamer.crdt.tables.sql_functions import add_functions
+from gossamer.crdt.tables.sql_tables import ID_COLUMN
 
 STATEMENT_BYTES_MAX = 100_000
 ROWS_MAX = 1_000_000

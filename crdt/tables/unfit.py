@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from crdt.core.errors import InvalidValue
-from crdt.tables import host
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.tables import host
 
 # The most warnings for one table. A cause is an error message and its field. The message of a validator may contain
 # the value, so without a limit each record could log a warning.

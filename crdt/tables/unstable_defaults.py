@@ -7,14 +7,14 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables import host
-from crdt.typed.conversion import Mismatch
-from crdt.typed.converter import Converter
-from crdt.typed.defaults import Keys, Made, made_parts
-from crdt.typed.fields import factories_of, keys_of
-from crdt.typed.packing import pack
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables import host
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.converter import Converter
+from gossamer.crdt.typed.defaults import Keys, Made, made_parts
+from gossamer.crdt.typed.fields import factories_of, keys_of
+from gossamer.crdt.typed.packing import pack
 
 
 class _FirstRead(NamedTuple):

@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
-from crdt.tables.change import RecordChange
-from crdt.tables.edits import is_equal, is_same, match_items
-from crdt.tables.model import Model
-from crdt.tables.reading import ABSENT
-from crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.change import RecordChange
+from gossamer.crdt.tables.edits import is_equal, is_same, match_items
+from gossamer.crdt.tables.model import Model
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.crdt.tables.shape import REGISTER, Shape
 
 
 def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value, Value]:

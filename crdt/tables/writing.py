@@ -14,24 +14,24 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
 
-from crdt.core.errors import ChangeTooLarge, InvalidValue
-from crdt.core.hlc import EXPANDED_STAMP
-from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
-from crdt.core.path import Route, Step, as_wire, below
-from crdt.core.value import Value
-from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
-from crdt.engine.writer import DocumentWriter
-from crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
-from crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
-from crdt.tables.shape import REGISTER, Shape
-from crdt.tables.unfit import report_replaced_item
-from crdt.types.counter import Counter
-from crdt.types.elements import remove_at
-from crdt.types.handle import HANDLES
-from crdt.types.map import MapStore, delete
-from crdt.types.objects import Map
-from crdt.types.placeholders import EMPTY
-from crdt.types.register import RegisterStore, assign, is_weak
+from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
+from gossamer.crdt.core.hlc import EXPANDED_STAMP
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.path import Route, Step, as_wire, below
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
+from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
+from gossamer.crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.tables.unfit import report_replaced_item
+from gossamer.crdt.types.counter import Counter
+from gossamer.crdt.types.elements import remove_at
+from gossamer.crdt.types.handle import HANDLES
+from gossamer.crdt.types.map import MapStore, delete
+from gossamer.crdt.types.objects import Map
+from gossamer.crdt.types.placeholders import EMPTY
+from gossamer.crdt.types.register import RegisterStore, assign, is_weak
 
 
 def delete_record(doc: DocumentWriter, key: str, id: str) -> None:

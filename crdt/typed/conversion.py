@@ -15,12 +15,12 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed.differences import differences
-from crdt.typed.fields import is_pydantic_dataclass, keys_of
-from crdt.typed.forms import Form
-from crdt.typed.hints import type_name
-from crdt.typed.models import build_custom
-from crdt.typed.plain import SCALARS, is_same, plain
+from gossamer.crdt.typed.differences import differences
+from gossamer.crdt.typed.fields import is_pydantic_dataclass, keys_of
+from gossamer.crdt.typed.forms import Form
+from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.models import build_custom
+from gossamer.crdt.typed.plain import SCALARS, is_same, plain
 
 _LOCATION = re.compile(r"(.*) - at `\$([^`]*)`", re.DOTALL)
 

@@ -7,13 +7,13 @@ from functools import lru_cache
 from types import NoneType
 from typing import Any, get_args
 
-from crdt.typed.conversion import Mismatch, build
-from crdt.typed.custom import is_registered
-from crdt.typed.differences import Difference, differences
-from crdt.typed.fields import TYPES_CACHED, factories_of
-from crdt.typed.forms import COLLECTIONS, MAPPINGS, forms_of
-from crdt.typed.plain import SCALARS
-from crdt.typed.schema import SchemaWriter
+from gossamer.crdt.typed.conversion import Mismatch, build
+from gossamer.crdt.typed.custom import is_registered
+from gossamer.crdt.typed.differences import Difference, differences
+from gossamer.crdt.typed.fields import TYPES_CACHED, factories_of
+from gossamer.crdt.typed.forms import COLLECTIONS, MAPPINGS, forms_of
+from gossamer.crdt.typed.plain import SCALARS
+from gossamer.crdt.typed.schema import SchemaWriter
 
 
 class Converter:

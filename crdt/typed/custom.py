@@ -14,7 +14,7 @@ from typing import Annotated, Any, TypedDict, Union, get_args, get_origin
 
 from msgspec import Meta
 
-from crdt.typed.times import as_base, from_numpy, rebuilt_as, time_base
+from gossamer.crdt.typed.times import as_base, from_numpy, rebuilt_as, time_base
 
 ARRAY_KINDS = "biufcmMSU"  # kinds of dtypes whose bytes are the whole value: no pointers, and no named fields
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from crdt.typed.differences import differences
-from crdt.typed.fields import factories_of, fields_of, keys_of
-from crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.differences import differences
+from gossamer.crdt.typed.fields import factories_of, fields_of, keys_of
+from gossamer.crdt.typed.plain import SCALARS, plain
 
 Keys = tuple[Any, ...]  # the keys and indexes that lead to a part of a plain value
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple
 
-from crdt.typed.custom import is_registered
-from crdt.typed.fields import fields_of, is_model, keys_of
-from crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.custom import is_registered
+from gossamer.crdt.typed.fields import fields_of, is_model, keys_of
+from gossamer.crdt.typed.plain import SCALARS, plain
 
 
 class Difference(NamedTuple):

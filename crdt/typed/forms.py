@@ -25,9 +25,9 @@ from typing import (
 
 import msgspec
 
-from crdt.typed.constraints import Constraints, constraints_of
-from crdt.typed.custom import CustomType, custom_type
-from crdt.typed.fields import (
+from gossamer.crdt.typed.constraints import Constraints, constraints_of
+from gossamer.crdt.typed.custom import CustomType, custom_type
+from gossamer.crdt.typed.fields import (
     has_fields,
     is_model,
     is_pydantic_dataclass,
@@ -37,7 +37,7 @@ from crdt.typed.fields import (
     model_fields,
     optional_fields,
 )
-from crdt.typed.hints import field_types, substituted
+from gossamer.crdt.typed.hints import field_types, substituted
 
 COLLECTIONS: dict[Any, type] = {
     **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection), list),

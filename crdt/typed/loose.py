@@ -10,7 +10,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
-from crdt.typed.fields import is_model
+from gossamer.crdt.typed.fields import is_model
 
 
 def convert_loosely(value: Any, hint: Any) -> Any:

@@ -12,9 +12,9 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt.typed.fields import alias_paths, cached, is_model, keys_of, model_fields, written_key
-from crdt.typed.forms import Form, forms_of
-from crdt.typed.plain import SCALARS, unchecked_plain
+from gossamer.crdt.typed.fields import alias_paths, cached, is_model, keys_of, model_fields, written_key
+from gossamer.crdt.typed.forms import Form, forms_of
+from gossamer.crdt.typed.plain import SCALARS, unchecked_plain
 
 Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
 

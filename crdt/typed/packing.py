@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed.conversion import Mismatch
-from crdt.typed.converter import converter_of
-from crdt.typed.fields import fields_of
-from crdt.typed.hints import type_name
-from crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.crdt.typed.fields import fields_of
+from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.plain import SCALARS, plain
 
 DEPTH_MAX = 128  # levels of nesting; the decoder takes one of Python's 1,000 stack frames for each
 

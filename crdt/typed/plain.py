@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed.custom import REGISTERED, CustomType, custom_type, is_registered
-from crdt.typed.fields import cached, fields_of, is_model, is_text
+from gossamer.crdt.typed.custom import REGISTERED, CustomType, custom_type, is_registered
+from gossamer.crdt.typed.fields import cached, fields_of, is_model, is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 _PLAIN = SCALARS | {dict, list, tuple}

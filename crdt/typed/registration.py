@@ -6,10 +6,10 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from crdt.typed.converter import forget_converters
-from crdt.typed.custom import REGISTERED, CustomType
-from crdt.typed.forms import forms_of
-from crdt.typed.hints import annotations_of, resolved
+from gossamer.crdt.typed.converter import forget_converters
+from gossamer.crdt.typed.custom import REGISTERED, CustomType
+from gossamer.crdt.typed.forms import forms_of
+from gossamer.crdt.typed.hints import annotations_of, resolved
 
 T = TypeVar("T")
 

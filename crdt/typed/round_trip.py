@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from crdt.typed.conversion import Mismatch
-from crdt.typed.converter import converter_of
-from crdt.typed.custom import is_registered
-from crdt.typed.differences import Difference
-from crdt.typed.fields import fields_of, has_fields, keys_of
-from crdt.typed.packing import describe, pack, parts_of, unpack
-from crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.crdt.typed.custom import is_registered
+from gossamer.crdt.typed.differences import Difference
+from gossamer.crdt.typed.fields import fields_of, has_fields, keys_of
+from gossamer.crdt.typed.packing import describe, pack, parts_of, unpack
+from gossamer.crdt.typed.plain import SCALARS, plain
 
 
 def changes(value: Any, back: Any, wanted: Any) -> Iterable[Difference]:

@@ -19,11 +19,11 @@ from typing import Any, get_origin
 
 import msgspec
 
-from crdt.typed.fields import TEXT_TYPES, constant_defaults, is_model, keys_of, model_fields
-from crdt.typed.forms import Form, forms_of
-from crdt.typed.hints import type_name
-from crdt.typed.plain import plain
-from crdt.typed.schema_reader import DEFS
+from gossamer.crdt.typed.fields import TEXT_TYPES, constant_defaults, is_model, keys_of, model_fields
+from gossamer.crdt.typed.forms import Form, forms_of
+from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.plain import plain
+from gossamer.crdt.typed.schema_reader import DEFS
 
 # Keywords that a schema for answers has beyond JSON Schema, which other validators ignore.
 LIMITS = "x-limits"  # arguments of `msgspec.Meta` that JSON Schema cannot express

@@ -15,10 +15,10 @@ from uuid import UUID
 
 import msgspec
 
-from crdt.typed.conversion import Mismatch
-from crdt.typed.plain import SCALARS, is_same
-from crdt.typed.schema import FIELDS, KEYS, LAX, LIMITS
-from crdt.typed.schema_reader import definitions_of
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.plain import SCALARS, is_same
+from gossamer.crdt.typed.schema import FIELDS, KEYS, LAX, LIMITS
+from gossamer.crdt.typed.schema_reader import definitions_of
 
 _FORMATS: dict[str, Any] = {
     "base64": bytes,

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import (
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import (
     Clock,
     Needs,
     Op,
@@ -25,14 +25,14 @@ from crdt.core.causal import (
     survivors,
     with_dot,
 )
-from crdt.core.clock import Dot
-from crdt.core.path import SHORT_KEY, check_path
-from crdt.core.value import Value, check_packed, pack, unpack
-from crdt.types import set_elements
-from crdt.types.map import empty
-from crdt.types.placeholders import default_of
-from crdt.types.set_algebra import SetAlgebra
-from crdt.types.set_elements import Cells, set_cell
+from gossamer.crdt.core.clock import Dot
+from gossamer.crdt.core.path import SHORT_KEY, check_path
+from gossamer.crdt.core.value import Value, check_packed, pack, unpack
+from gossamer.crdt.types import set_elements
+from gossamer.crdt.types.map import empty
+from gossamer.crdt.types.placeholders import default_of
+from gossamer.crdt.types.set_algebra import SetAlgebra
+from gossamer.crdt.types.set_elements import Cells, set_cell
 
 
 class Put(Op, tag=6):

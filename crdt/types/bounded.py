@@ -14,15 +14,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Needs, Op, Ranks, Store, Thaw, register
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import BoundExceeded, InvalidBytes, InvalidValue
-from crdt.core.path import Step, below
-from crdt.types.counter import AMOUNT_MAX, whole
-from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, decode_total, encode_total
-from crdt.types.handle import Number
-from crdt.types.map import MapStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Needs, Op, Ranks, Store, Thaw, register
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import BoundExceeded, InvalidBytes, InvalidValue
+from gossamer.crdt.core.path import Step, below
+from gossamer.crdt.types.counter import AMOUNT_MAX, whole
+from gossamer.crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, decode_total, encode_total
+from gossamer.crdt.types.handle import Number
+from gossamer.crdt.types.map import MapStore
 
 GRANT_MAX = AMOUNT_MAX << 1  # a grant also repays its author's debt; a larger debt takes several grants
 

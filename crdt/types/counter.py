@@ -27,14 +27,14 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Needs, Op, Ranks, Thaw, register
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.path import SHORT_KEY, check_path
-from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, decode_total, encode_total
-from crdt.types.handle import Number
-from crdt.types.placeholders import default_of
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Needs, Op, Ranks, Thaw, register
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.path import SHORT_KEY, check_path
+from gossamer.crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, decode_total, encode_total
+from gossamer.crdt.types.handle import Number
+from gossamer.crdt.types.placeholders import default_of
 
 AMOUNT_MAX = (1 << 63) - 1  # per operation, so that it is a MessagePack integer; totals may be larger
 

@@ -14,10 +14,22 @@ from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
-from crdt.core.causal import Clock, Needs, Op, Owner, Rows, Seen, Store, check_limits, covers, read_limits, write_limits
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.path import Path
+from gossamer.crdt.core.causal import (
+    Clock,
+    Needs,
+    Op,
+    Owner,
+    Rows,
+    Seen,
+    Store,
+    check_limits,
+    covers,
+    read_limits,
+    write_limits,
+)
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.path import Path
 
 
 class Sums(NamedTuple):

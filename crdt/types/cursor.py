@@ -10,11 +10,11 @@ from typing import Annotated, Any, ClassVar
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.sequence.edits import RANGES_MAX, Erase, Place, write_place, write_targets
-from crdt.sequence.sequence import SequenceStore
-from crdt.sequence.successors import ElementRun, first_kept, runs_from
-from crdt.types.handle import Container
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.sequence.edits import RANGES_MAX, Erase, Place, write_place, write_targets
+from gossamer.crdt.sequence.sequence import SequenceStore
+from gossamer.crdt.sequence.successors import ElementRun, first_kept, runs_from
+from gossamer.crdt.types.handle import Container
 
 # An anchor is JSON: the names of actors, and runs of elements that refer to them by index. Programs store anchors, so
 # later versions must still read this format.

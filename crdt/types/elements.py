@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import groupby
 
-from crdt.core.clock import INDEX_BITS
-from crdt.core.path import Name
-from crdt.sequence.nested import ListStore
-from crdt.sequence.sequence import SequenceStore
-from crdt.types.cursor import SequenceHandle
+from gossamer.crdt.core.clock import INDEX_BITS
+from gossamer.crdt.core.path import Name
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.sequence.sequence import SequenceStore
+from gossamer.crdt.types.cursor import SequenceHandle
 
 
 def names_in(store: SequenceStore) -> list[Name]:

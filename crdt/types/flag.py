@@ -26,15 +26,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Needs, Op, register
-from crdt.core.clock import Dot
-from crdt.core.path import check_path
-from crdt.core.value import pack
-from crdt.types.add_wins_set import Put, SetStore
-from crdt.types.handle import Handle
-from crdt.types.placeholders import default_of
-from crdt.types.remove_wins_set import Concede, PutStrict, Settle, StrictSetStore
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Needs, Op, register
+from gossamer.crdt.core.clock import Dot
+from gossamer.crdt.core.path import check_path
+from gossamer.crdt.core.value import pack
+from gossamer.crdt.types.add_wins_set import Put, SetStore
+from gossamer.crdt.types.handle import Handle
+from gossamer.crdt.types.placeholders import default_of
+from gossamer.crdt.types.remove_wins_set import Concede, PutStrict, Settle, StrictSetStore
 
 ON = pack(True)  # the only element; the flag is enabled while its set has it
 

@@ -9,8 +9,8 @@ import operator
 from collections.abc import Callable, Iterator
 from typing import Any, ClassVar, Self
 
-from crdt.core.causal import Owner, Store
-from crdt.core.path import Path, Step, as_wire
+from gossamer.crdt.core.causal import Owner, Store
+from gossamer.crdt.core.path import Path, Step, as_wire
 
 HANDLES: dict[str, type[Handle]] = {}  # by the ``kind`` of their store
 

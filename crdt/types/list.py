@@ -12,21 +12,29 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Any, Self, TypeVar, overload
 
-from crdt.core.clock import INDEX_BITS
-from crdt.core.errors import InvalidValue
-from crdt.core.path import Name, Step
-from crdt.core.removal import latest, write_totals
-from crdt.core.value import VALUE_BYTES_MAX, Value, pack, unpack
-from crdt.sequence.arranging import moves
-from crdt.sequence.edits import RANGES_MAX, write_targets
-from crdt.sequence.fugue import ROOT
-from crdt.sequence.moves import Move
-from crdt.sequence.nested import OBJECT, EraseObjects, EraseValues, InsertObjects, InsertValues, ListStore, marker_of
-from crdt.types.cursor import SequenceHandle
-from crdt.types.handle import HANDLES, Handle, shown
-from crdt.types.map import MapStore
-from crdt.types.objects import Places
-from crdt.types.placeholders import default_of
+from gossamer.crdt.core.clock import INDEX_BITS
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.path import Name, Step
+from gossamer.crdt.core.removal import latest, write_totals
+from gossamer.crdt.core.value import VALUE_BYTES_MAX, Value, pack, unpack
+from gossamer.crdt.sequence.arranging import moves
+from gossamer.crdt.sequence.edits import RANGES_MAX, write_targets
+from gossamer.crdt.sequence.fugue import ROOT
+from gossamer.crdt.sequence.moves import Move
+from gossamer.crdt.sequence.nested import (
+    OBJECT,
+    EraseObjects,
+    EraseValues,
+    InsertObjects,
+    InsertValues,
+    ListStore,
+    marker_of,
+)
+from gossamer.crdt.types.cursor import SequenceHandle
+from gossamer.crdt.types.handle import HANDLES, Handle, shown
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.objects import Places
+from gossamer.crdt.types.placeholders import default_of
 
 H = TypeVar("H", bound=Handle)
 

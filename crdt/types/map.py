@@ -11,9 +11,9 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.array_parts import PORTION, array_header, fields, runs
-from crdt.core.causal import (
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.array_parts import PORTION, array_header, fields, runs
+from gossamer.crdt.core.causal import (
     Clock,
     Needs,
     Op,
@@ -27,15 +27,15 @@ from crdt.core.causal import (
     register,
     resolve,
 )
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.paged import Paged, in_steps, is_null_slot
-from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
-from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
-from crdt.core.rows import Row, SingleWrite, latest_writes, row_values, single_write
-from crdt.core.slots import Slot, Slots
-from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys, unpack
-from crdt.types.register import RegisterStore, Written
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.paged import Paged, in_steps, is_null_slot
+from gossamer.crdt.core.path import SHORT_KEY, Step, as_wire, check_path
+from gossamer.crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
+from gossamer.crdt.core.rows import Row, SingleWrite, latest_writes, row_values, single_write
+from gossamer.crdt.core.slots import Slot, Slots
+from gossamer.crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys, unpack
+from gossamer.crdt.types.register import RegisterStore, Written
 
 Entries: TypeAlias = list[tuple[str, str, msgspec.Raw]]  # key, type, encoded content
 LARGE_BYTES = 1 << 20  # a larger map is decoded in portions, since one call of the decoder blocks all other threads

@@ -6,12 +6,12 @@ stores an empty map or list as a register too, because an empty object is not vi
 
 from __future__ import annotations
 
-from crdt.core.actors import ActorTable, is_genesis
-from crdt.core.causal import Owner, Store
-from crdt.core.path import Step
-from crdt.core.value import Value, pack
-from crdt.types.map import MapStore
-from crdt.types.register import RegisterStore
+from gossamer.crdt.core.actors import ActorTable, is_genesis
+from gossamer.crdt.core.causal import Owner, Store
+from gossamer.crdt.core.path import Step
+from gossamer.crdt.core.value import Value, pack
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 EMPTY: dict[str, Value] = {"map": {}, "list": [], "set": [], "text": "", "counter": 0}  # the empty value by kind
 # The type of the defaults that can become an object of each kind. A set is declared as a list.

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import (
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import (
     Clock,
     Needs,
     Op,
@@ -27,12 +27,12 @@ from crdt.core.causal import (
     register,
     resolve,
 )
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.hlc import DEFAULT_STAMPS, HLC_MAX, WEAK_STAMPS
-from crdt.core.path import SHORT_KEY, Path, check_path
-from crdt.core.value import Value, check_packed, pack, unpack
-from crdt.types.handle import Handle
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.hlc import DEFAULT_STAMPS, HLC_MAX, WEAK_STAMPS
+from gossamer.crdt.core.path import SHORT_KEY, Path, check_path
+from gossamer.crdt.core.value import Value, check_packed, pack, unpack
+from gossamer.crdt.types.handle import Handle
 
 # The dot, the timestamp and the packed value. Every write creates one, and a plain tuple is the cheapest form.
 Written = tuple[Dot, int, bytes]

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
-from crdt.core.array_parts import fields
-from crdt.core.causal import (
+from gossamer.crdt.core.array_parts import fields
+from gossamer.crdt.core.causal import (
     Clock,
     Needs,
     Op,
@@ -30,12 +30,12 @@ from crdt.core.causal import (
     with_dot,
     write_limits,
 )
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.path import Path
-from crdt.core.value import Value, check_packed, pack
-from crdt.types import set_elements
-from crdt.types.add_wins_set import Put, Set, SetStore
-from crdt.types.set_elements import Cells, set_cell
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.path import Path
+from gossamer.crdt.core.value import Value, check_packed, pack
+from gossamer.crdt.types import set_elements
+from gossamer.crdt.types.add_wins_set import Put, Set, SetStore
+from gossamer.crdt.types.set_elements import Cells, set_cell
 
 
 class PutStrict(Put, tag=7):

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from crdt.core.value import Value, pack
-from crdt.types.handle import Container, Handle, shown
+from gossamer.crdt.core.value import Value, pack
+from gossamer.crdt.types.handle import Container, Handle, shown
 
 
 def _plain(thing: Any) -> AbstractSet[Value] | None:

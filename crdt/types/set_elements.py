@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdt.core.array_parts import PORTION, decoder
-from crdt.core.causal import Cell, Clock, Ranks, Seen, Thaw, as_cell, dots_of, join_cells, survivors
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.errors import InvalidBytes
-from crdt.core.value import check_every_packed
+from gossamer.crdt.core.array_parts import PORTION, decoder
+from gossamer.crdt.core.causal import Cell, Clock, Ranks, Seen, Thaw, as_cell, dots_of, join_cells, survivors
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from gossamer.crdt.core.errors import InvalidBytes
+from gossamer.crdt.core.value import check_every_packed
 
 Cells = dict[bytes, Cell]  # by canonical bytes
 Columns = tuple[list[bytes], list[int | list[int]]]  # the elements and their dots, as ``freeze`` writes them

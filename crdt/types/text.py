@@ -12,20 +12,20 @@ from typing import Annotated, Any, ClassVar, Concatenate, ParamSpec, Self, TypeV
 
 from msgspec import Meta
 
-from crdt.core.actors import ActorTable
-from crdt.core.causal import Needs, register
-from crdt.core.clock import INDEX_BITS
-from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.path import SHORT_KEY
-from crdt.core.value import VALUE_BYTES_MAX
-from crdt.sequence.difference import Edit, difference
-from crdt.sequence.edits import Erase, Insert
-from crdt.sequence.fugue import ROOT
-from crdt.sequence.purge import Purge
-from crdt.sequence.sequence import SequenceStore
-from crdt.types.cursor import SequenceHandle
-from crdt.types.handle import shown
-from crdt.types.placeholders import default_of
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.core.causal import Needs, register
+from gossamer.crdt.core.clock import INDEX_BITS
+from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.value import VALUE_BYTES_MAX
+from gossamer.crdt.sequence.difference import Edit, difference
+from gossamer.crdt.sequence.edits import Erase, Insert
+from gossamer.crdt.sequence.fugue import ROOT
+from gossamer.crdt.sequence.purge import Purge
+from gossamer.crdt.sequence.sequence import SequenceStore
+from gossamer.crdt.types.cursor import SequenceHandle
+from gossamer.crdt.types.handle import shown
+from gossamer.crdt.types.placeholders import default_of
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from gossamer.__main__ import add_bench
-from mesh.cli.commands.root import gossamer
-from mesh.cli.config.command import MemberCommand
+from gossamer.mesh.cli.commands.root import gossamer
+from gossamer.mesh.cli.config.command import MemberCommand
 
 PLACEHOLDER = "*`make docs` generates"
 

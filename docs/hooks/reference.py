@@ -22,12 +22,12 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 import gossamer
+from gossamer.mesh.base.setting_names import variable_of
+from gossamer.mesh.cli.config.settings import setting_keys
+from gossamer.mesh.extensions.agents.cli.commands import run
+from gossamer.mesh.extensions.gateway.http.open_requests import OpenRequests
+from gossamer.mesh.extensions.observe.metrics.exposition import PREFIX
 from gossamer.sim import World
-from mesh.base.setting_names import variable_of
-from mesh.cli.config.settings import setting_keys
-from mesh.extensions.agents.cli.commands import run
-from mesh.extensions.gateway.http.open_requests import OpenRequests
-from mesh.extensions.observe.metrics.exposition import PREFIX
 
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.dask", "gossamer.yjs")
 # Importing these needs Dask, which the site does not install. mkdocstrings only reads their source.

@@ -15,11 +15,11 @@ from contextlib import ExitStack
 from importlib.util import find_spec
 from typing import Any
 
+from gossamer import Agent, Node
 from gossamer.bench.messages import Gossamer, Seen
 from gossamer.bench.nodes import SECRET
 from gossamer.bench.rivals import BODY_BYTES, plain
 from gossamer.bench.table import Line, show
-from mesh import Agent, Node
 
 ROUNDS = 15
 QUESTIONS = 100

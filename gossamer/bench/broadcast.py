@@ -13,10 +13,10 @@ import time
 from functools import partial
 from typing import Any
 
+from gossamer import Node
 from gossamer.bench.nodes import SECRET
 from gossamer.bench.rivals import Zenoh, free_zenoh_address, zenoh_session
 from gossamer.bench.table import Line, p99, show
-from mesh import Node
 
 NODES = 5
 ROUNDS = 200

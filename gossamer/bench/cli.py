@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 
 from gossamer.bench.__main__ import BENCHES, run
-from mesh.cli.input.group import Command
-from mesh.control.errors import Misused
-from mesh.transport.system.processes import HAS_UNIX_SIGNALS
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.control.errors import Misused
+from gossamer.transport.system.processes import HAS_UNIX_SIGNALS
 
 
 @click.command("bench", cls=Command)

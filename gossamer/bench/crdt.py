@@ -21,7 +21,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from crdt import Document
 from gossamer.bench import libraries
 from gossamer.bench.editing import CONCURRENT, SEQUENTIAL, alone, sides, together, trace
 from gossamer.bench.libraries import (
@@ -39,6 +38,7 @@ from gossamer.bench.libraries import (
     spent,
 )
 from gossamer.bench.table import Line, show
+from gossamer.crdt import Document
 
 # Each row has a field of ``Spent``, its label, the target for counters, and the target for other types.
 # A target is a multiple of pycrdt's rate, with default settings on both sides.

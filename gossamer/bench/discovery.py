@@ -11,9 +11,9 @@ import statistics
 import time
 from typing import Any
 
+from gossamer import Node
 from gossamer.bench.nodes import SECRET
 from gossamer.bench.table import Line, show
-from mesh import Node
 
 ROUNDS = 15
 

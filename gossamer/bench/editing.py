@@ -13,8 +13,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from crdt import Change, Document
 from gossamer.bench.libraries import Run, Spent, loro, pycrdt, spent
+from gossamer.crdt import Change, Document
 
 SEQUENTIAL = ("sveltecomponent", "json-crdt-patch", "rustcode", "seph-blog1_ascii")
 CONCURRENT = ("friendsforever", "clownschool")

@@ -13,10 +13,10 @@ import sys
 import tempfile
 from collections.abc import Callable
 
+from gossamer import Space
 from gossamer.bench.large import Phase, catch_up, in_new_process, node, replica_of
 from gossamer.bench.nodes import peer
 from gossamer.bench.table import Line, show
-from mesh import Space
 
 KEYS = 300_000
 TOGETHER = 500  # writes in one transaction

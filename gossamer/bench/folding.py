@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from gossamer import Node
 from gossamer.bench.table import Line, p99, show
-from mesh import Node
 
 KEYS = 100_000
 VALUE_BYTES = 200

@@ -24,7 +24,7 @@ class Cost(NamedTuple):
 
 def main(nodes: int, seconds: int, writes: int = 1, apart: int = 0) -> None:
     """Print the cost of ``nodes`` that each write ``writes`` times a second, all at once or evenly ``apart``."""
-    from sim import World
+    from gossamer.sim import World
 
     with World(seed=1) as world:  # imports, and the key of the mesh's secret
         world.spawn(1)

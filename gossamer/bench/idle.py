@@ -20,9 +20,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
+from gossamer import Node
 from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
-from mesh import Node
 
 NODES = 10
 SETTLE_S = 20.0  # discovery asks more often at first

@@ -9,11 +9,11 @@ import asyncio
 import tempfile
 import time
 
-from crdt import Change, Document
+from gossamer import Node
 from gossamer.bench.nodes import SECRET, peer
 from gossamer.bench.replication import write
 from gossamer.bench.table import Line, show
-from mesh import Node
+from gossamer.crdt import Change, Document
 
 OPERATIONS = 20_000
 

@@ -20,15 +20,15 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from typing import Any, NamedTuple, TypeVar
 
-from crdt import VectorClock
+from gossamer import Node
 from gossamer.bench.nodes import SECRET, peer
 from gossamer.bench.shapes import SHAPES
 from gossamer.bench.stalls import Flushes, Steps, watched
 from gossamer.bench.table import Line, show
-from mesh import Node
-from mesh.state.replica.joining.rebuilding import rebuild
-from mesh.state.replica.logs.retirement import clean_up
-from mesh.state.replica.replica import Replica
+from gossamer.crdt import VectorClock
+from gossamer.mesh.state.replica.joining.rebuilding import rebuild
+from gossamer.mesh.state.replica.logs.retirement import clean_up
+from gossamer.mesh.state.replica.replica import Replica
 
 T = TypeVar("T")
 

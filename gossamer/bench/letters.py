@@ -12,11 +12,11 @@ import tempfile
 import time
 from typing import Any
 
+from gossamer import Node
 from gossamer.bench.memory import peak_mb
 from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
-from mesh import Node
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 MESSAGES = 10_000  # durable messages in a round
 WAITING = 512  # concurrent senders

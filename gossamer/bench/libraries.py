@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from crdt import Change, Document
+from gossamer.crdt import Change, Document
 
 OPERATIONS = 10_000
 FRAME = 256  # changes in one frame of the mesh

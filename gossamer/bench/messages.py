@@ -19,12 +19,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from gossamer import Node, NodeConfig
 from gossamer.bench.memory import peak_mb
 from gossamer.bench.nodes import SECRET
 from gossamer.bench.rivals import BODY_BYTES, RIVALS, Awaiting, Library, Tally, plain
 from gossamer.bench.table import Line, show
-from mesh import Node, NodeConfig
-from mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.config import MessagingConfig
 
 COUNT = 1_000_000
 ROUNDS = 3
@@ -42,7 +42,7 @@ class Gossamer(Awaiting):
     """Two nodes, linked over loopback."""
 
     name = "gossamer"
-    module = "mesh"
+    module = "gossamer"
     command = "gossamer.bench.messages"
     config = NodeConfig()
 

@@ -21,13 +21,13 @@ from typing import Any
 
 from gossamer.bench.pair import Work, added, processor_time, running_pair
 from gossamer.bench.table import Line, show
-from mesh.extensions.agents.caller import Caller
-from mesh.extensions.agents.runner import Runner
-from mesh.extensions.observe.metrics.extension import MetricsExtension
-from mesh.extensions.observe.metrics.history import STEP_S
-from mesh.extensions.observe.metrics.reading import read_figures
-from mesh.messaging.calls.requests import Direct
-from mesh.transport.link import EstablishedLink
+from gossamer.mesh.extensions.agents.caller import Caller
+from gossamer.mesh.extensions.agents.runner import Runner
+from gossamer.mesh.extensions.observe.metrics.extension import MetricsExtension
+from gossamer.mesh.extensions.observe.metrics.history import STEP_S
+from gossamer.mesh.extensions.observe.metrics.reading import read_figures
+from gossamer.mesh.messaging.calls.requests import Direct
+from gossamer.transport.link import EstablishedLink
 
 TURNS = 600  # with a third of them, the figure of a call varied by 3 points on a busy machine
 RECORDS = re.compile(r"traffic\.|messages_sent|metrics\.|has_failed")  # in a simple statement

@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from gossamer import Fact, MemberDown, MemberSuspect, Node
 from gossamer.bench.memory import resident_mb
-from mesh import Fact, MemberDown, MemberSuspect, Node
 
 SECRET = "bench-" + "0" * 26
 ROOT = Path(__file__).parents[2]

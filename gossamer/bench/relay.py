@@ -18,13 +18,13 @@ from contextlib import asynccontextmanager
 from typing import Any
 from unittest.mock import patch
 
+from gossamer import Node
 from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.rivals import BODY_BYTES, END, Tally, plain, stamped
 from gossamer.bench.table import Line, show
-from mesh import Node
-from mesh.messaging.topics.topic import Topics
-from mesh.transport.frame import parse
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.topics.topic import Topics
+from gossamer.transport.frame import parse
+from gossamer.transport.identity import NodeId
 
 ROUNDS = 3
 RATE = 1_000  # messages a second

@@ -11,12 +11,12 @@ import statistics
 import tempfile
 import time
 
+from gossamer import Node
 from gossamer.bench.memory import peak_mb
 from gossamer.bench.messages import bare
 from gossamer.bench.nodes import SECRET, peer
 from gossamer.bench.table import Line, show
-from mesh import Node
-from mesh.transport.identity import ED25519
+from gossamer.transport.identity import ED25519
 
 OPERATIONS = 50_000
 

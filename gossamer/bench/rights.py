@@ -14,7 +14,7 @@ from functools import partial
 
 from gossamer.bench.pair import Pair, Work, added, processor_time, running_pair
 from gossamer.bench.table import Line, show
-from mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.admin_key import AdminKey
 
 TURNS = 200
 COUNT = 20  # operations in a turn, or bursts

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
-from crdt import Map
-from mesh import Space
+from gossamer import Space
+from gossamer.crdt import Map
 
 
 class Shape(NamedTuple):

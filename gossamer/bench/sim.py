@@ -17,17 +17,17 @@ from random import Random
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from gossamer import Agent, TaskContext
 from gossamer.bench.growth import cost
 from gossamer.bench.sim_http import http_echo
 from gossamer.bench.table import Line, show
-from mesh import Agent, TaskContext
-from sim import World, converged
-from sim.base.plan import Planned
-from sim.chaos.nemesis import Nemesis
-from sim.chaos.strategies import schedules
-from sim.clients.workload import Workload
-from sim.scenario import find
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim import World, converged
+from gossamer.sim.base.plan import Planned
+from gossamer.sim.chaos.nemesis import Nemesis
+from gossamer.sim.chaos.strategies import schedules
+from gossamer.sim.clients.workload import Workload
+from gossamer.sim.scenario import find
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 
 SCENARIO = "chaos"
 SEEDS = range(1, 17)

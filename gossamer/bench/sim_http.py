@@ -13,7 +13,7 @@ import aiohttp
 from aiohttp import web
 
 from gossamer.bench.table import Line
-from sim import World
+from gossamer.sim import World
 
 REQUESTS = 1000
 ROUNDS = 7

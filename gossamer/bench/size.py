@@ -13,7 +13,7 @@ from statistics import median_low
 
 from gossamer.bench.size_plot import Panel, plot
 from gossamer.bench.table import Line, show
-from sim.extensions.tasks.scenarios.size import (
+from gossamer.sim.extensions.tasks.scenarios.size import (
     FIRST_CALL_FRAMES,
     REPEATED_CALL_FRAMES,
     Cost,
@@ -22,9 +22,9 @@ from sim.extensions.tasks.scenarios.size import (
     settle,
     worker,
 )
-from sim.node import SimNode
-from sim.tools.message_text import Describer
-from sim.world import World
+from gossamer.sim.node import SimNode
+from gossamer.sim.tools.message_text import Describer
+from gossamer.sim.world import World
 
 AGENTS = 30  # all nodes read the record of each, and one process does that for all of them
 NODES_LEAST = 10

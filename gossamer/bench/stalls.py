@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from mesh import Space
+from gossamer import Space
 
 LOOK_S = 0.001
 PAUSE_S = 0.01  # between two small writes

@@ -12,9 +12,9 @@ import time
 from collections import Counter
 from typing import Any
 
+from gossamer import Agent, Node
 from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
-from mesh import Agent, Node
 
 ROUNDS = 3
 AGENTS = 10

@@ -26,12 +26,12 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from gossamer import Agent, Node, StateConfig, TaskContext
 from gossamer.bench.agents import Ray
 from gossamer.bench.memory import disk_mb
 from gossamer.bench.nodes import SECRET, piped_process
 from gossamer.bench.table import Line, show
 from gossamer.bench.turns import FIGURES, STEPS, turn
-from mesh import Agent, Node, StateConfig, TaskContext
 
 COMMON: dict[str, Any] = {"secret": SECRET, "mesh": "bench-tasks", "listen": "127.0.0.1:0", "discovery": False}
 IS_BRIEF = "--brief" in sys.argv

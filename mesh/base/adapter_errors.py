@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdt.core.root_errors import MeshError, UsageError
+from gossamer.crdt.core.root_errors import MeshError, UsageError
 
 __all__ = ["AdapterError", "InvalidUrl", "MissingExtra"]
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.transport.codec import VALUE_BYTES_MAX, check_nesting, decode_extended, encode_value
-from mesh.transport.errors import ValueRefused
+from gossamer.transport.codec import VALUE_BYTES_MAX, check_nesting, decode_extended, encode_value
+from gossamer.transport.errors import ValueRefused
 
 
 def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
@@ -21,9 +21,9 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
     They are canonical if its plain form allows that, so that equal values have equal bytes.
     """
-    from crdt.typed.conversion import Mismatch
-    from crdt.typed.packing import pack
-    from crdt.typed.plain import plain
+    from gossamer.crdt.typed.conversion import Mismatch
+    from gossamer.crdt.typed.packing import pack
+    from gossamer.crdt.typed.plain import plain
 
     check_nesting(value)  # first, since a conversion copies a list as often as it is referred to
     with suppress(Exception):  # the usual case is fast; what went wrong is found and named below
@@ -43,8 +43,8 @@ def encode_stored(value: Any, bytes_max: int) -> bytes:
 
     A stored value may be the only copy.
     """
-    from crdt.typed.conversion import Mismatch
-    from crdt.typed.round_trip import check_objects
+    from gossamer.crdt.typed.conversion import Mismatch
+    from gossamer.crdt.typed.round_trip import check_objects
 
     raw = encode_typed(value, bytes_max)
     try:
@@ -65,8 +65,8 @@ def as_type(value: Any, wanted: Any) -> Any:
     except TypeError as wrong:
         refusal = wrong
 
-    from crdt.typed.conversion import Mismatch
-    from crdt.typed.converter import converter_of
+    from gossamer.crdt.typed.conversion import Mismatch
+    from gossamer.crdt.typed.converter import converter_of
 
     converter = converter_of(wanted)
     if any(form.kind == "unknown" for form in converter.root.below()):  # the converter would let anything pass there
@@ -82,6 +82,6 @@ def check_type(wanted: Any) -> None:
     try:
         msgspec.json.schema(wanted)
     except TypeError:
-        from crdt.typed.converter import schema_of
+        from gossamer.crdt.typed.converter import schema_of
 
         schema_of(wanted)

@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.loggers import escaping_logger
 
 log = escaping_logger("gossamer")
 

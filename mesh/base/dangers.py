@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from msgspec import Struct
 
-from mesh.base import own_names
+from gossamer.mesh.base import own_names
 
 Row: TypeAlias = Mapping[str, Any]
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
-from mesh.base.messages import LinkMessage, kinds
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import LinkMessage, kinds
+from gossamer.transport.identity import NodeId
 
 Handler: TypeAlias = Callable[[NodeId, Any], object]
 """Gets the member that sent a message, and the message."""

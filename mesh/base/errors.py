@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from crdt.core.root_errors import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused
-from mesh.transport.base import StorageFault, StorageInUse
-from mesh.transport.errors import CLONE_REMEDY
-from mesh.transport.identity import NodeId
+from gossamer.crdt.core.root_errors import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused
+from gossamer.transport.base import StorageFault, StorageInUse
+from gossamer.transport.errors import CLONE_REMEDY
+from gossamer.transport.identity import NodeId
 
 UNREACHED = "this node reaches no member of its mesh"
 ON_MESSAGE = "on_message"  # the name of message handlers in errors, where a request has a name of its own

@@ -8,9 +8,9 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.manifest import Manifest
+from gossamer.mesh.base.manifest import Manifest
 
-PACKAGE = "mesh.extensions"
+PACKAGE = "gossamer.mesh.extensions"
 
 # The folders whose manifests are read. Put each after those that it ``needs``, or it counts as not installed.
 # A name here does not make a node open the extension. ``Node._EXTENSIONS`` in ``mesh/node.py`` does that.
@@ -64,7 +64,7 @@ MANIFESTS = tuple(INSTALLED.values())
 def require(name: str, what: str) -> None:
     """Raise ``MissingExtra`` unless the extension ``name`` is installed. ``what`` is the call that needs it."""
     if name not in INSTALLED:
-        from mesh.base.adapter_errors import MissingExtra
+        from gossamer.mesh.base.adapter_errors import MissingExtra
 
         raise MissingExtra(
             f"{what} needs the extension {name!r}, but mesh/extensions lacks that folder or one that it needs",
@@ -74,13 +74,13 @@ def require(name: str, what: str) -> None:
 
 def is_module_installed(module: str) -> bool:
     """False if ``module`` belongs to an extension that is not installed."""
-    return not module.startswith((f"{PACKAGE}.", "sim.extensions.")) or module.split(".")[2] in INSTALLED
+    return not module.startswith((f"{PACKAGE}.", "gossamer.sim.extensions.")) or module.split(".")[3] in INSTALLED
 
 
 def require_module(module: str, what: str) -> None:
     """As ``require``, for the extension that ``module`` belongs to, if any."""
     if not is_module_installed(module):
-        require(module.split(".")[2], what)
+        require(module.split(".")[3], what)
 
 
 def load(name: str, target: str) -> Any:
@@ -98,9 +98,9 @@ def entry_points(group: str) -> dict[str, str]:
 
 # ``NodeConfig`` has a field for each of these groups of settings, and type checkers have to know its class.
 if TYPE_CHECKING:
-    from mesh.extensions.agents.config import ScoreWeights as ScoreWeights
-    from mesh.extensions.archive.config import ArchiveConfig as ArchiveConfig
-    from mesh.extensions.audit.config import AuditConfig as AuditConfig
+    from gossamer.mesh.extensions.agents.config import ScoreWeights as ScoreWeights
+    from gossamer.mesh.extensions.archive.config import ArchiveConfig as ArchiveConfig
+    from gossamer.mesh.extensions.audit.config import AuditConfig as AuditConfig
 else:
     _OWNERS = {"ScoreWeights": "agents", "ArchiveConfig": "archive", "AuditConfig": "audit"}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from mesh.base.escaping import escape_lines
+from gossamer.mesh.base.escaping import escape_lines
 
 FIELDS = "gossamer_fields"  # the attribute of a log record that holds extra fields for logs in JSON
 

@@ -6,9 +6,9 @@ import asyncio
 from contextvars import ContextVar
 from typing import Any
 
-from mesh.base.errors import AnotherLoop, AnotherThread
-from mesh.transport.base import Env
-from mesh.transport.errors import Forked
+from gossamer.mesh.base.errors import AnotherLoop, AnotherThread
+from gossamer.transport.base import Env
+from gossamer.transport.errors import Forked
 
 
 def check_home(env: Env, what: str) -> None:

@@ -3,8 +3,8 @@
 import os
 from dataclasses import replace
 
-from mesh.base.simulated_process import SIMULATED
-from mesh.transport.identity import Mesh
+from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.transport.identity import Mesh
 
 VARIABLE = "_GOSSAMER_OWN_MESH"  # in the environment, so that the test's child processes inherit it
 PREFIX = "made-by-a-test-"

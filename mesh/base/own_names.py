@@ -4,7 +4,7 @@ Their prefix does not identify them, since a program may use it too. A node lear
 through its context. These are the names that a peer can send before that.
 """
 
-from mesh.base.extensions import MANIFESTS
+from gossamer.mesh.base.extensions import MANIFESTS
 
 CORE_SPACES = frozenset(("groups", "gossamer.decisions"))  # the members of groups; retirements and dropped spaces
 SPACES = frozenset({"mesh.audiences"}).union(*(manifest.spaces for manifest in MANIFESTS))

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from os import PathLike, fspath
 from pathlib import Path
 
-from mesh.transport.system.memory_file import as_file
+from gossamer.transport.system.memory_file import as_file
 
 FILE_BYTES_MAX = 1 << 20
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from typing import Protocol, TypeVar
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 
 class PlacementMember(Protocol):

@@ -6,8 +6,8 @@ its class, whatever the remote function has raised. So the hints are private att
 
 from __future__ import annotations
 
-from mesh.base.error_texts import leaves
-from mesh.base.errors import HandlerFailed, MeshError
+from gossamer.mesh.base.error_texts import leaves
+from gossamer.mesh.base.errors import HandlerFailed, MeshError
 
 # The values of ``HandlerFailed._hint``. They are also error codes on the wire.
 FATAL = "fatal"  # the handler raised ``Fatal``

@@ -5,7 +5,7 @@ from __future__ import annotations
 from os import PathLike
 from pathlib import Path
 
-from mesh.transport.mesh_keys import SECRET_BYTES_MAX, spelled
+from gossamer.transport.mesh_keys import SECRET_BYTES_MAX, spelled
 
 FILE_BYTES_MAX = 2 * SECRET_BYTES_MAX + 2  # the longest secret in UTF-16, with a byte order mark
 

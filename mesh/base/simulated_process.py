@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any, Protocol
 
-from mesh.transport.base import Env
-from mesh.transport.identity import ED25519, Suite
+from gossamer.transport.base import Env
+from gossamer.transport.identity import ED25519, Suite
 
 WORLD_SECRET = "the secret of a world"  # used by nodes that a world spawns, and by those with ``paired=True``
 

@@ -10,11 +10,12 @@ from itertools import dropwhile
 from traceback import walk_tb
 from types import FrameType
 
-from mesh.base.error_texts import leaves
+from gossamer.mesh.base.error_texts import leaves
+from gossamer.mesh.base.own_code import is_own_code
 
 FRAMES_MAX = 40  # of a longer traceback, the middle is left out
 TRACEBACK_HEADING = "Remote traceback (most recent call last):"
-CALLING_MODULES = ("mesh.", "asyncio.", "concurrent.futures.")
+CALLING_MODULES = ("asyncio.", "concurrent.futures.")
 
 WANTS_TRACEBACK: ContextVar[object] = ContextVar("gossamer.wants_traceback", default=None)
 """A handler sets this to its request if the caller has asked. A flag would be inherited by nested local requests."""
@@ -36,4 +37,4 @@ def frames_of(error: BaseException) -> list[str]:
 
 def _calls_handler(entry: tuple[FrameType, int]) -> bool:
     frame, _ = entry
-    return str(frame.f_globals.get("__name__")).startswith(CALLING_MODULES)
+    return is_own_code(frame) or str(frame.f_globals.get("__name__")).startswith(CALLING_MODULES)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import cache
 
-from mesh.transport import system
-from mesh.transport.base import MILLISECOND, Env
+from gossamer.transport import system
+from gossamer.transport.base import MILLISECOND, Env
 
 
 def uptime_ms(env: Env) -> int:
@@ -18,6 +18,6 @@ def uptime_ms(env: Env) -> int:
 @cache
 def _system_env() -> type[Env]:
     """Import the module at first use, and only once: each import takes longer than reading the clock."""
-    from mesh.transport.system_env import SystemEnv
+    from gossamer.transport.system_env import SystemEnv
 
     return SystemEnv

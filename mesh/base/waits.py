@@ -10,8 +10,8 @@ from contextlib import nullcontext, suppress
 from math import inf
 from typing import TypeAlias, TypeVar
 
-from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep, never
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.upkeep import Upkeep, never
 
 T = TypeVar("T")
 NextCheck: TypeAlias = Callable[[], Awaitable[bool]]

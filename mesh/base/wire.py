@@ -6,9 +6,9 @@ from typing import Union
 
 import msgspec
 
-from mesh.base.messages import LinkMessage, kinds
-from mesh.transport.errors import PeerFault
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import LinkMessage, kinds
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.identity import NodeId
 
 _KINDS = {kind.__struct_config__.tag: kind for kind in kinds()}
 

@@ -1,4 +1,4 @@
-"""The entry point of the command line. Child processes of a command run it as ``python -m mesh.cli``.
+"""The entry point of the command line. Child processes of a command run it as ``python -m gossamer.mesh.cli``.
 
 This module has no slow top-level imports, so that signals are handled correctly from the start.
 """
@@ -22,8 +22,8 @@ UNWRITABLE = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errn
 
 def run(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code: 0 success, 1 failure, 2 wrong usage, 3 no node, 130 interrupted."""
-    from mesh.cli.output.printer import complain
-    from mesh.transport.system.console import is_closed_pipe
+    from gossamer.mesh.cli.output.printer import complain
+    from gossamer.transport.system.console import is_closed_pipe
 
     stdout = sys.stdout
     try:
@@ -33,7 +33,7 @@ def run(arguments: list[str] | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED  # commands that normally end by Ctrl-C (up, watch) catch it and return 0
     except (BrokenPipeError, SystemExit) as ended:
-        from mesh.cli.output.logs import json_streams
+        from gossamer.mesh.cli.output.logs import json_streams
 
         if isinstance(ended, SystemExit) and sys.stdout in (stdout, *(json_streams() or ())):
             raise
@@ -54,10 +54,10 @@ def run(arguments: list[str] | None = None) -> int:
 def _run(arguments: list[str] | None) -> int:
     import click
 
-    from mesh.cli.commands.root import gossamer
-    from mesh.cli.output.printer import complain
-    from mesh.cli.output.values import ValueUnreadable
-    from mesh.control.errors import ControlError
+    from gossamer.mesh.cli.commands.root import gossamer
+    from gossamer.mesh.cli.output.printer import complain
+    from gossamer.mesh.cli.output.values import ValueUnreadable
+    from gossamer.mesh.control.errors import ControlError
 
     try:
         code = gossamer.main(arguments, prog_name="gossamer", standalone_mode=False, windows_expand_args=False)
@@ -85,7 +85,7 @@ def _discard_output() -> None:
 
 
 def _prepare_streams() -> None:
-    from mesh.transport.system.console import prepare_output
+    from gossamer.transport.system.console import prepare_output
 
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name) or open(os.devnull, "w")  # noqa: SIM115, PTH123 - ``>&-``: there is none

@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from mesh.control.socket_session import SocketSession
+from gossamer.mesh.control.socket_session import SocketSession
 
 
 class AsyncClient:

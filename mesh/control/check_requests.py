@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
-from mesh.core.compaction import CompactionExtension
-from mesh.core.control_request import ControlStream, NotSo
-from mesh.core.node import CoreNode
-from mesh.core.scrub import ScrubExtension
+from gossamer.mesh.core.compaction import CompactionExtension
+from gossamer.mesh.core.control_request import ControlStream, NotSo
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.core.scrub import ScrubExtension
 
 
 class Check(ControlStream, frozen=True, tag="check"):

@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
-from mesh.control import data_directories
-from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
-from mesh.control.session import Channel, Kind, Session, pack, unpack
-from mesh.control.socket_session import LENGTH, SocketSession, frame
+from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
+from gossamer.mesh.control.session import Channel, Kind, Session, pack, unpack
+from gossamer.mesh.control.socket_session import LENGTH, SocketSession, frame
 
 DISCOVERY_POLLS = 10  # nodes that have just started need a moment to find each other
 DISCOVERY_POLL_S = 0.1
@@ -304,7 +304,7 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
 
 def _without_paired_members(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Hide the members that ``--paired`` has added while this machine's main node runs, since it represents them."""
-    from mesh.control.remembered import recall
+    from gossamer.mesh.control.remembered import recall
 
     directories = {str(Path(status["data"]).resolve()) for status in found}
     return [status for status in found if recall(Path(status["data"])).member_of not in directories]

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from mesh.control.errors import ControlError, Misused, NoNode
-from mesh.transport.system.local_socket import is_socket
-from mesh.transport.system.paths import follow_link, make_link, quote_reserved, state_home
-from mesh.transport.system.private_files import make_private_folder
+from gossamer.mesh.control.errors import ControlError, Misused, NoNode
+from gossamer.transport.system.local_socket import is_socket
+from gossamer.transport.system.paths import follow_link, make_link, quote_reserved, state_home
+from gossamer.transport.system.private_files import make_private_folder
 
 SOCKET = "control.sock"
 HOST_LOCK = "host.lock"  # held by the process that runs the node of a shared directory, also while that starts or stops
@@ -76,7 +76,7 @@ def has_node_without_socket(data: Path) -> bool:
     with suppress(OSError):
         # Testing the lock could refuse a node that starts just then, so it is done only if the files suggest one.
         if (data / "state.db-wal").exists() and not os.path.lexists(data / SOCKET):
-            from mesh.core.directory_copy import is_in_use
+            from gossamer.mesh.core.directory_copy import is_in_use
 
             return is_in_use(data)
     return False
@@ -89,7 +89,7 @@ def is_shared(data: Path) -> bool:
 
 def has_host(data: Path) -> bool:
     """Whether a process is the host of this shared directory."""
-    from mesh.transport.system import files
+    from gossamer.transport.system import files
 
     try:
         with (data / HOST_LOCK).open("rb") as file:
@@ -102,7 +102,7 @@ def has_host(data: Path) -> bool:
 
 def announce(data: Path) -> Path | None:
     """Register a data directory other than a default one. Returns the link, to be removed when the node stops."""
-    from mesh.transport.system.processes import is_running
+    from gossamer.transport.system.processes import is_running
 
     resolved = data.resolve()
     try:
@@ -123,7 +123,7 @@ def announce(data: Path) -> Path | None:
 
 def used_directories(mesh: str | None = None) -> list[Path]:
     """Return the data directories in the state folder that a node has used; with ``mesh``, only those of that mesh."""
-    from mesh.transport.keyfile import KEY_FILE
+    from gossamer.transport.keyfile import KEY_FILE
 
     found = (key.parent for key in _find(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
     return sorted(data for data in found if data.parent.name != _RUNNING)

@@ -60,7 +60,7 @@ class UnknownRequest(Refused):
     """The node does not know the request, as after an upgrade. Nothing was done."""
 
     def __init__(self, text: str) -> None:
-        from mesh.base.version import own_version
+        from gossamer.mesh.base.version import own_version
 
         super().__init__("UnknownRequest", text)
         self.remedy = f"restart the node with this gossamer ({own_version()}), or use the gossamer that started it"

@@ -13,30 +13,30 @@ from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from crdt import Document
-from crdt.export.capture import Capture
-from crdt.export.decoder import Decoder, Export
-from crdt.export.deletions import Deletions
-from crdt.export.encoder import encode
-from crdt.export.restore import Restore
-from crdt.export.writes import Steps
-from mesh.control.check_requests import require_whole
-from mesh.control.node_requests import Process
-from mesh.control.session import PART_BYTES
-from mesh.control.state_requests import Level, OnDisks, SpaceQuery, confirm_write
-from mesh.core.control_request import (
+from gossamer.crdt import Document
+from gossamer.crdt.export.capture import Capture
+from gossamer.crdt.export.decoder import Decoder, Export
+from gossamer.crdt.export.deletions import Deletions
+from gossamer.crdt.export.encoder import encode
+from gossamer.crdt.export.restore import Restore
+from gossamer.crdt.export.writes import Steps
+from gossamer.mesh.control.check_requests import require_whole
+from gossamer.mesh.control.node_requests import Process
+from gossamer.mesh.control.session import PART_BYTES
+from gossamer.mesh.control.state_requests import Level, OnDisks, SpaceQuery, confirm_write
+from gossamer.mesh.core.control_request import (
     ControlExchange,
     ControlStream,
     Name,
     NotSo,
     Seconds,
 )
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.transport.base import Thread
-from mesh.transport.offload import offloaded
-from mesh.transport.spool import Bytes
-from mesh.trust.policy import space_need
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.trust.policy import space_need
+from gossamer.transport.base import Thread
+from gossamer.transport.offload import offloaded
+from gossamer.transport.spool import Bytes
 
 T = TypeVar("T")
 Answers: TypeAlias = AsyncGenerator[dict[str, Any], None]

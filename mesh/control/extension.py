@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.core.extension import PROTOCOL_VERSION, Context, Extension
-from mesh.core.member_health import Lags
-from mesh.core.metrics import EMPTY, Fill, Unit
-from mesh.transport.base import Link
+from gossamer.mesh.core.extension import PROTOCOL_VERSION, Context, Extension
+from gossamer.mesh.core.member_health import Lags
+from gossamer.mesh.core.metrics import EMPTY, Fill, Unit
+from gossamer.transport.base import Link
 
 if TYPE_CHECKING:
-    from mesh.control.client_server import ClientServer
-    from mesh.control.log_positions import LogPositions
+    from gossamer.mesh.control.client_server import ClientServer
+    from gossamer.mesh.control.log_positions import LogPositions
 
 QUEUES: dict[str, tuple[Unit, str]] = {
     "clients": ("items", "Connected clients. At the limit a client has to use another member."),
@@ -54,7 +54,7 @@ class ClientsExtension(Extension):
         self.lags = Lags(context)
         context.accept_clients(self._accept)
         if context.rights.trust is not None:
-            from mesh.control.log_positions import LogPositions
+            from gossamer.mesh.control.log_positions import LogPositions
 
             self.log_positions = LogPositions(context)
         metrics = context.metrics
@@ -71,7 +71,7 @@ class ClientsExtension(Extension):
             link.close("left")
             return
         if self._server is None:
-            from mesh.control.client_server import ClientServer
+            from gossamer.mesh.control.client_server import ClientServer
 
             self._server = ClientServer(self._context, self._refused, lambda: self._is_leaving)
         self._server.accept(link)

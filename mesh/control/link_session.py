@@ -11,10 +11,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from mesh.base.error_values import from_value
-from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
-from mesh.transport.base import Lane, Link
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.base.error_values import from_value
+from gossamer.mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
+from gossamer.transport.base import Lane, Link
+from gossamer.transport.upkeep import UpkeepCall
 
 FRAME_BYTES = 256 << 10
 QUEUED_BYTES_MAX = 1 << 30  # size of messages that the link has not taken; the session ends beyond it

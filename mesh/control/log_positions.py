@@ -16,16 +16,16 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.control.meetings import PUBLIC, Meetings, is_inside
-from mesh.core.control_request import NotSo
-from mesh.core.extension import Context
-from mesh.messaging.content.received import Request
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId, Origin
-from mesh.trust.cutoff import Position
-from mesh.trust.notice import Notice
-from mesh.trust.privacy import of_space
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.control.meetings import PUBLIC, Meetings, is_inside
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.mesh.trust.cutoff import Position
+from gossamer.mesh.trust.notice import Notice
+from gossamer.mesh.trust.privacy import of_space
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId, Origin
 
 POSITIONS = "mesh/trust/positions"
 ASK_S = 2.0  # for the answers, and again for the frames that they name. Guess: a removal should not wait long

@@ -8,12 +8,12 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from mesh.control.data_directories import is_default_directory, state_folder, used_directories
-from mesh.control.errors import ControlError
-from mesh.control.remembered import FILE, PAIRED_SECRET, recall, write_private
-from mesh.transport.keyfile import KEY_FILE
-from mesh.transport.system.files import remove
-from mesh.transport.system.private_files import make_private_folder
+from gossamer.mesh.control.data_directories import is_default_directory, state_folder, used_directories
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.remembered import FILE, PAIRED_SECRET, recall, write_private
+from gossamer.transport.keyfile import KEY_FILE
+from gossamer.transport.system.files import remove
+from gossamer.transport.system.private_files import make_private_folder
 
 RECORD = ".machine"  # in the state folder, where no mesh's folder begins with a dot: "MESH/NAME"
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf
 
-from mesh.core.extension import Context
-from mesh.protocol.facts import LinkOpened
-from mesh.transport.identity import NodeId
-from mesh.trust.privacy import may_read
-from mesh.trust.trust import Trust
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.protocol.facts import LinkOpened
+from gossamer.mesh.trust.privacy import may_read
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 PUBLIC = ""  # stands for all namespaces that are not private
 

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.core.control_request import ControlQuery, ControlStream
-from mesh.core.membership import Member
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need
+from gossamer.mesh.core.control_request import ControlQuery, ControlStream
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.trust.policy import Need
+from gossamer.transport.identity import NodeId
 
 if TYPE_CHECKING:
-    from mesh.control.extension import ClientsExtension
-    from mesh.core.extension import Context
-    from mesh.core.node import CoreNode
+    from gossamer.mesh.control.extension import ClientsExtension
+    from gossamer.mesh.core.extension import Context
+    from gossamer.mesh.core.node import CoreNode
 
 GATHER_S = 0.05  # changes within this time are one message
 
@@ -41,7 +41,7 @@ class Changes(msgspec.Struct):
 
 def clients_of(node: CoreNode) -> ClientsExtension:
     """Return the extension that serves the clients of ``node``. It is imported late, since it loads a whole node."""
-    from mesh.control.extension import ClientsExtension
+    from gossamer.mesh.control.extension import ClientsExtension
 
     return ClientsExtension.of(node)
 

@@ -8,12 +8,20 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.base.dangers import Danger
-from mesh.control.node_requests import Process
-from mesh.core.control_request import ControlRequest, ControlStream, DangerousRequest, Name, Priority, Seconds, member
-from mesh.core.node import CoreNode
-from mesh.messaging.content.received import Message
-from mesh.transport.codec import decode_value
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.control.node_requests import Process
+from gossamer.mesh.core.control_request import (
+    ControlRequest,
+    ControlStream,
+    DangerousRequest,
+    Name,
+    Priority,
+    Seconds,
+    member,
+)
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.transport.codec import decode_value
 
 TAPPED_MAX = 256  # messages that wait for a slow reader; further ones are only counted
 

@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from mesh.control.connection import Client
-from mesh.control.data_directories import PAIRED_MEMBERS, used_directories
-from mesh.control.errors import ControlError, Misused
-from mesh.control.machine_node import machine_node
-from mesh.control.remembered import recall, recall_secret_file
-from mesh.core import stored_members
-from mesh.core.stopped_node import stored_mesh, stored_name
-from mesh.transport.address import ALL_INTERFACES, DEFAULT_PORT, join_address, read_address, split_address
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.data_directories import PAIRED_MEMBERS, used_directories
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.control.machine_node import machine_node
+from gossamer.mesh.control.remembered import recall, recall_secret_file
+from gossamer.mesh.core import stored_members
+from gossamer.mesh.core.stopped_node import stored_mesh, stored_name
+from gossamer.transport.address import ALL_INTERFACES, DEFAULT_PORT, join_address, read_address, split_address
 
 ANSWER_S = 5.0  # for a busy node; its directory has the addresses of the other members
 ADDRESSES_MAX = 32  # one member that answers introduces the others

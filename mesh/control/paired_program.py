@@ -7,19 +7,19 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from mesh.base.loggers import escaping_logger
-from mesh.control.errors import Misused
-from mesh.control.machine_node import machine_node
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.control.machine_node import machine_node
 
 if TYPE_CHECKING:
-    from mesh.control.paired_mesh import PairedMesh
+    from gossamer.mesh.control.paired_mesh import PairedMesh
 
 log = escaping_logger("gossamer.node")
 
 
 def mesh_for_program(mesh: str | None, data: str | PathLike[str] | None) -> PairedMesh:
     """Return the mesh that ``Node(paired=True)`` joins. Raises ``ValueError``."""
-    from mesh.control.paired_mesh import paired_mesh
+    from gossamer.mesh.control.paired_mesh import paired_mesh
 
     try:
         found = paired_mesh(mesh)

@@ -7,21 +7,21 @@ from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from mesh.core.control_request import ControlStream, NotSo
-from mesh.core.extension import Context, Extension
-from mesh.core.listening import is_listening_at
-from mesh.core.node import CoreNode
-from mesh.transport.address import host_of, split_address
-from mesh.transport.base import Conduit, Discovery, Hint, Timer
-from mesh.transport.discovery.pairing_search import searching
-from mesh.transport.handshake import refused
-from mesh.transport.identity import NodeId
-from mesh.transport.link import detach
-from mesh.transport.pairing import LIFETIME_MS, Code, MemberExchange, PairingFailed, new_code
-from mesh.trust.invite import Invite
+from gossamer.mesh.core.control_request import ControlStream, NotSo
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.listening import is_listening_at
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.trust.invite import Invite
+from gossamer.transport.address import host_of, split_address
+from gossamer.transport.base import Conduit, Discovery, Hint, Timer
+from gossamer.transport.discovery.pairing_search import searching
+from gossamer.transport.handshake import refused
+from gossamer.transport.identity import NodeId
+from gossamer.transport.link import detach
+from gossamer.transport.pairing import LIFETIME_MS, Code, MemberExchange, PairingFailed, new_code
 
 if TYPE_CHECKING:
-    from mesh.trust.trust import Trust
+    from gossamer.mesh.trust.trust import Trust
 
 EXCHANGE_S = 20.0  # guess: far more than a slow machine needs for its three messages
 EXCHANGES_MAX = 8  # at the limit, the oldest that has not begun its try is closed

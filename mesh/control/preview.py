@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.control import requests
-from mesh.control.session import pack
-from mesh.core.control_request import ControlQuery, DangerousRequest, NotSo
-from mesh.core.extension import Extension
-from mesh.core.node import CoreNode
-from mesh.trust.policy import Need
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.session import pack
+from gossamer.mesh.core.control_request import ControlQuery, DangerousRequest, NotSo
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.trust.policy import Need
 
 
 class Preview(ControlQuery, frozen=True, tag="preview"):

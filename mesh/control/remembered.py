@@ -11,12 +11,12 @@ from urllib.parse import unquote
 
 import msgspec
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.machines import machine_from
-from mesh.control.data_directories import used_directories
-from mesh.transport.system.files import write_atomically
-from mesh.transport.system.machine_ids import machine_ids
-from mesh.transport.system.private_files import create_private
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.machines import machine_from
+from gossamer.mesh.control.data_directories import used_directories
+from gossamer.transport.system.files import write_atomically
+from gossamer.transport.system.machine_ids import machine_ids
+from gossamer.transport.system.private_files import create_private
 
 FILE = "up.json"
 PAIRED_SECRET = "paired.secret"  # an ordinary secret file, so that other programs of the machine can name it

@@ -9,25 +9,25 @@ from typing import Any, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mesh.base.version import own_version
-from mesh.control.session import unpack
-from mesh.core.control_request import ControlRequest, NoSuchRequest
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.control.session import unpack
+from gossamer.mesh.core.control_request import ControlRequest, NoSuchRequest
 
 S = TypeVar("S", bound=msgspec.Struct)
 
 CORE = (
-    "mesh.control.node_requests",
-    "mesh.control.mesh_requests",
-    "mesh.control.state_requests",
-    "mesh.control.table_requests",
-    "mesh.control.sql_requests",
-    "mesh.control.export_requests",
-    "mesh.control.table_file_requests",
-    "mesh.control.message_requests",
-    "mesh.control.trust_requests",
-    "mesh.control.pairing_requests",
-    "mesh.control.check_requests",
-    "mesh.control.preview",
+    "gossamer.mesh.control.node_requests",
+    "gossamer.mesh.control.mesh_requests",
+    "gossamer.mesh.control.state_requests",
+    "gossamer.mesh.control.table_requests",
+    "gossamer.mesh.control.sql_requests",
+    "gossamer.mesh.control.export_requests",
+    "gossamer.mesh.control.table_file_requests",
+    "gossamer.mesh.control.message_requests",
+    "gossamer.mesh.control.trust_requests",
+    "gossamer.mesh.control.pairing_requests",
+    "gossamer.mesh.control.check_requests",
+    "gossamer.mesh.control.preview",
 )
 
 

@@ -7,15 +7,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-from mesh.base.error_values import EXPECTED, to_value
-from mesh.base.errors import Closed, MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.control import requests
-from mesh.control.session import Channel, Kind, Lost
-from mesh.core.control_request import ControlExchange, ControlRequest, ControlStream, ControlUpload, NotSo
-from mesh.core.extension import Context, Extension
-from mesh.core.node import CoreNode
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.error_values import EXPECTED, to_value
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.session import Channel, Kind, Lost
+from gossamer.mesh.core.control_request import ControlExchange, ControlRequest, ControlStream, ControlUpload, NotSo
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.node import CoreNode
+from gossamer.transport.identity import NodeId
 
 log = escaping_logger("gossamer.clients")
 

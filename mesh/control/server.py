@@ -10,22 +10,22 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from mesh.base.pinned_path import file_identity
-from mesh.base.waits import wait_until
-from mesh.control.data_directories import SOCKET
-from mesh.control.link_session import changed
-from mesh.control.node_requests import Leave, Process
-from mesh.control.requests import Head
-from mesh.control.responder import Responder
-from mesh.control.session import Channel, Kind, Session, pack, unpack
-from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
-from mesh.core.node import CoreNode
-from mesh.transport.runtime.process_forks import hold
-from mesh.transport.system.files import remove
-from mesh.transport.system.local_server import serve_locally
-from mesh.transport.system.local_socket import LocalListener, spare_folder
-from mesh.transport.system.paths import make_link
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.pinned_path import file_identity
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.control.data_directories import SOCKET
+from gossamer.mesh.control.link_session import changed
+from gossamer.mesh.control.node_requests import Leave, Process
+from gossamer.mesh.control.requests import Head
+from gossamer.mesh.control.responder import Responder
+from gossamer.mesh.control.session import Channel, Kind, Session, pack, unpack
+from gossamer.mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
+from gossamer.mesh.core.node import CoreNode
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.files import remove
+from gossamer.transport.system.local_server import serve_locally
+from gossamer.transport.system.local_socket import LocalListener, spare_folder
+from gossamer.transport.system.paths import make_link
+from gossamer.transport.tasks import start_later
 
 CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
 DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read

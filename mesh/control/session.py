@@ -18,8 +18,8 @@ from typing import Any
 
 import msgpack
 
-from crdt.core.root_errors import ValueRefused
-from mesh.control.errors import Refused
+from gossamer.crdt.core.root_errors import ValueRefused
+from gossamer.mesh.control.errors import Refused
 
 WINDOW = 8  # flow control: the most unread items on a channel
 PART_BYTES = 256 << 10  # part size for a file that is sent as items

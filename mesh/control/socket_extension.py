@@ -6,11 +6,11 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from mesh.base.version import own_version
-from mesh.control.node_requests import Process
-from mesh.control.server import ControlServer
-from mesh.core.control_request import NotSo
-from mesh.core.extension import Context, Extension
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.control.node_requests import Process
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.core.extension import Context, Extension
 
 
 class ControlSocket(Extension):

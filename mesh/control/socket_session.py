@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from crdt.core.root_errors import ValueRefused
-from mesh.control import data_directories
-from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
-from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
-from mesh.transport.system import local_socket
+from gossamer.crdt.core.root_errors import ValueRefused
+from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
+from gossamer.mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
+from gossamer.transport.system import local_socket
 
 REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
 LENGTH = struct.Struct(">I")

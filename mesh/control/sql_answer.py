@@ -13,7 +13,7 @@ from typing import Any
 
 import msgpack
 
-from mesh.control.session import MESSAGE_BYTES_MAX
+from gossamer.mesh.control.session import MESSAGE_BYTES_MAX
 
 
 @dataclass

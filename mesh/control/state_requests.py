@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from crdt import Document, TypeClash
-from mesh.base.errors import UNREACHED
-from mesh.core.control_request import (
+from gossamer.crdt import Document, TypeClash
+from gossamer.mesh.base.errors import UNREACHED
+from gossamer.mesh.core.control_request import (
     ControlQuery,
     ControlRequest,
     ControlStream,
@@ -19,12 +19,12 @@ from mesh.core.control_request import (
     NotSo,
     Seconds,
 )
-from mesh.trust.policy import Need, space_need
+from gossamer.mesh.trust.policy import Need, space_need
 
 if TYPE_CHECKING:
-    from mesh.base.dangers import Danger
-    from mesh.core.node import CoreNode
-    from mesh.state.space import Space
+    from gossamer.mesh.base.dangers import Danger
+    from gossamer.mesh.core.node import CoreNode
+    from gossamer.mesh.state.space import Space
 
 Key: TypeAlias = Annotated[str, Meta(max_length=512)]
 Amount: TypeAlias = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]

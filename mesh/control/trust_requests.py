@@ -6,16 +6,16 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.base.errors import StorageFault
-from mesh.control.extension import ClientsExtension
-from mesh.control.node_requests import Process
-from mesh.core.admission import Admission
-from mesh.core.control_request import ControlQuery, ControlRequest, NotSo
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.transport.identity import NodeId
-from mesh.trust.statements import KEY, parse
-from mesh.trust.trust import Trust
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.control.node_requests import Process
+from gossamer.mesh.core.admission import Admission
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, NotSo
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.trust.statements import KEY, parse
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 STATEMENTS_MAX = 128  # in one request: each costs a signature check
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from itertools import count
 
-from mesh.base.messages import Probe
-from mesh.base.wire import encode
-from mesh.transport.base import Lane
-from mesh.transport.link import EstablishedLink
+from gossamer.mesh.base.messages import Probe
+from gossamer.mesh.base.wire import encode
+from gossamer.transport.base import Lane
+from gossamer.transport.link import EstablishedLink
 
 DATA_LANES = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)
 FIRST_NUMBER = 1 << 62  # the first probe number; no other probe has so high a number

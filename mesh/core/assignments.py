@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from crdt import InvalidValue, Table
-from crdt.core.value import Value
-from crdt.tables.edits import is_same
-from crdt.tables.reading import ABSENT
-from mesh.base.callbacks import log
-from mesh.core.atomic_blocks import EditIsOpen
+from gossamer.crdt import InvalidValue, Table
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.edits import is_same
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.core.atomic_blocks import EditIsOpen
 
 
 def with_assignment_merged(table: Table[Any], call: partial[Any]) -> partial[Any]:

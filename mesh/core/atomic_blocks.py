@@ -21,13 +21,13 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from crdt import Document
-from crdt.tables.table import Edit
-from mesh.base.callbacks import log
-from mesh.base.errors import Closed
-from mesh.base.own_loop import RESERVATION
-from mesh.transport.system.reply import Reply
-from mesh.transport.system_env import LoopThread
+from gossamer.crdt import Document
+from gossamer.crdt.tables.table import Edit
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.base.own_loop import RESERVATION
+from gossamer.transport.system.reply import Reply
+from gossamer.transport.system_env import LoopThread
 
 HOLD_S = 0.25  # far longer than a block that only computes, and too short for peers to suspect the node
 WARN_AFTER_S = 10.0  # a write that waits for an edit logs a warning after this time, and keeps waiting

@@ -8,13 +8,13 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import MeshError, NoHandler, StorageFault
-from mesh.core.disk_reads import Heads
-from mesh.core.extension import UNREACHED, Context, Extension, Peer
-from mesh.core.member_health import HEADS_MAX, LAG
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import COMPACT_REQUEST, request_need
+from gossamer.mesh.base.errors import MeshError, NoHandler, StorageFault
+from gossamer.mesh.core.disk_reads import Heads
+from gossamer.mesh.core.extension import UNREACHED, Context, Extension, Peer
+from gossamer.mesh.core.member_health import HEADS_MAX, LAG
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.mesh.trust.policy import COMPACT_REQUEST, request_need
+from gossamer.transport.identity import NodeId
 
 COMPACT_S = 3600.0  # for one member; as long as a backup may take to copy the same files
 ASK_S = 10.0

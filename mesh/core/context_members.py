@@ -14,16 +14,16 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from mesh.base.member_state import MemberState
-from mesh.core.context_rights import ContextRights
-from mesh.core.member_methods import member_of
-from mesh.core.membership import Member
-from mesh.core.runtime import Runtime
-from mesh.protocol.effects import Announce
-from mesh.protocol.record import Keeping, Status
-from mesh.state.members.majority import shortfall
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.member_state import MemberState
+from gossamer.mesh.core.context_rights import ContextRights
+from gossamer.mesh.core.member_methods import member_of
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.protocol.effects import Announce
+from gossamer.mesh.protocol.record import Keeping, Status
+from gossamer.mesh.state.members.majority import shortfall
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 
 
 @dataclass(frozen=True, slots=True)

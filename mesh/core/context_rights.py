@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.base.callbacks import Callbacks
-from mesh.base.errors import MeshError
-from mesh.core.runtime import Runtime
-from mesh.messaging.content.guard import Who
-from mesh.transport.identity import NodeId
-from mesh.trust import privacy
-from mesh.trust.policy import Need, namespace_of_space
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.messaging.content.guard import Who
+from gossamer.mesh.trust import privacy
+from gossamer.mesh.trust.policy import Need, namespace_of_space
+from gossamer.transport.identity import NodeId
 
 
 class ContextRights:

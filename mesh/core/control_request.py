@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.base.dangers import Danger
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need
-from mesh.trust.statements import Role
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.trust.policy import Need
+from gossamer.mesh.trust.statements import Role
+from gossamer.transport.identity import NodeId
 
 if TYPE_CHECKING:
-    from mesh.core.node import CoreNode
+    from gossamer.mesh.core.node import CoreNode
 
 Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000)]  # rows in one answer
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]

@@ -13,36 +13,36 @@ import asyncio
 from collections.abc import Callable, Mapping
 from math import inf
 
-from mesh.base.dispatch import Handler, join
-from mesh.base.messages import Note
-from mesh.base.waits import Progress
-from mesh.messaging.calls.answers import AnswerStore
-from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
-from mesh.messaging.calls.intake import Intake
-from mesh.messaging.calls.overflow import Overflow
-from mesh.messaging.calls.registry import Registry
-from mesh.messaging.calls.requests import Direct
-from mesh.messaging.calls.stream_reader import StreamReaders
-from mesh.messaging.calls.stream_sender import StreamSenders
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.handler_tasks import HandlerTasks
-from mesh.messaging.content.shares import Shares
-from mesh.messaging.content.trace import TraceContexts
-from mesh.messaging.durable.dead_letters import DeadLetterQueue
-from mesh.messaging.durable.inbox import Inbox
-from mesh.messaging.durable.outbox import Outbox
-from mesh.messaging.routing.expiry import LANES
-from mesh.messaging.routing.ordering import Resequencer
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.protocol.facts import Fact
-from mesh.protocol.reasons import DropReason
-from mesh.state.spaces import Spaces
-from mesh.transport.base import SECOND, Env, Lane, Storage
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
-from mesh.trust.policy import request_need
+from gossamer.mesh.base.dispatch import Handler, join
+from gossamer.mesh.base.messages import Note
+from gossamer.mesh.base.waits import Progress
+from gossamer.mesh.messaging.calls.answers import AnswerStore
+from gossamer.mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
+from gossamer.mesh.messaging.calls.intake import Intake
+from gossamer.mesh.messaging.calls.overflow import Overflow
+from gossamer.mesh.messaging.calls.registry import Registry
+from gossamer.mesh.messaging.calls.requests import Direct
+from gossamer.mesh.messaging.calls.stream_reader import StreamReaders
+from gossamer.mesh.messaging.calls.stream_sender import StreamSenders
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.handler_tasks import HandlerTasks
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.mesh.messaging.content.trace import TraceContexts
+from gossamer.mesh.messaging.durable.dead_letters import DeadLetterQueue
+from gossamer.mesh.messaging.durable.inbox import Inbox
+from gossamer.mesh.messaging.durable.outbox import Outbox
+from gossamer.mesh.messaging.routing.expiry import LANES
+from gossamer.mesh.messaging.routing.ordering import Resequencer
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.mesh.trust.policy import request_need
+from gossamer.transport.base import SECOND, Env, Lane, Storage
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink
 
 
 class Delivery:

@@ -10,22 +10,22 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.stopped_node import connect_read_only, stored_name, verify_space
-from mesh.state.base import records
-from mesh.state.disk import data_format, lost_data
-from mesh.state.disk.broken_files import is_broken, is_whole
-from mesh.state.disk.packed_models import pack_models
-from mesh.state.disk.space_budget import pragma
-from mesh.state.disk.sqlite import FILE as STATE
-from mesh.state.disk.sqlite import SUSPECT, while_stopped
-from mesh.state.disk.sqlite_rows import CHECK_BYTES, IntactRows, all_rows, is_intact
-from mesh.state.disk.temporary_copies import folder_for_copy, remove_stale_copies
-from mesh.state.replica.repair.losses import place_of_holes
-from mesh.transport.base import StorageFault, StorageInUse
-from mesh.transport.errors import KeyFileUnsafe
-from mesh.transport.keyfile import KEY_FILE, read_identity
-from mesh.transport.system.private_files import create_private
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.stopped_node import connect_read_only, stored_name, verify_space
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import data_format, lost_data
+from gossamer.mesh.state.disk.broken_files import is_broken, is_whole
+from gossamer.mesh.state.disk.packed_models import pack_models
+from gossamer.mesh.state.disk.space_budget import pragma
+from gossamer.mesh.state.disk.sqlite import FILE as STATE
+from gossamer.mesh.state.disk.sqlite import SUSPECT, while_stopped
+from gossamer.mesh.state.disk.sqlite_rows import CHECK_BYTES, IntactRows, all_rows, is_intact
+from gossamer.mesh.state.disk.temporary_copies import folder_for_copy, remove_stale_copies
+from gossamer.mesh.state.replica.repair.losses import place_of_holes
+from gossamer.transport.base import StorageFault, StorageInUse
+from gossamer.transport.errors import KeyFileUnsafe
+from gossamer.transport.keyfile import KEY_FILE, read_identity
+from gossamer.transport.system.private_files import create_private
 
 ARCHIVE = "archive.db"
 DATABASES = (STATE, ARCHIVE)

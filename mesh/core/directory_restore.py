@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from mesh.base.errors import BackupError
-from mesh.state.disk import data_format
-from mesh.state.disk.packed_models import unpack_models
-from mesh.state.disk.restore_mark import mark_restored
-from mesh.transport.system.files import replace, sync_folder
-from mesh.transport.system.private_files import make_private_folder
+from gossamer.mesh.base.errors import BackupError
+from gossamer.mesh.state.disk import data_format
+from gossamer.mesh.state.disk.packed_models import unpack_models
+from gossamer.mesh.state.disk.restore_mark import mark_restored
+from gossamer.transport.system.files import replace, sync_folder
+from gossamer.transport.system.private_files import make_private_folder
 
 DRAFT = "restore.tmp"  # the folder inside the data directory that holds the files until they are complete
 # The system creates these on a new volume, which still counts as empty.

@@ -12,12 +12,12 @@ from typing import TypeAlias
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.base.messages import ORIGIN
-from mesh.core.extension import Context, Peer
-from mesh.core.runtime import Runtime
-from mesh.messaging.content.received import Message
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.messages import ORIGIN
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.transport.identity import NodeId
 
 HEADS = "mesh/heads"
 ASK_S = 3.0  # the timeout of one request, after which other members are asked first

@@ -5,15 +5,15 @@ Sending only queues a message. Without this wait, a script that publishes and ex
 
 from __future__ import annotations
 
-from mesh.core.arrival_check import DATA_LANES, FIRST_NUMBER, ArrivalCheck, probe
-from mesh.core.node_parts import NodeParts
-from mesh.core.timers import STALL_NS, Timers
-from mesh.protocol.effects import Slot
-from mesh.protocol.members import LEFT
-from mesh.state.holders.directory import may_be_partial
-from mesh.transport.base import MILLISECOND, SECOND, Lane
-from mesh.transport.link import EstablishedLink
-from mesh.transport.upkeep import next_of
+from gossamer.mesh.core.arrival_check import DATA_LANES, FIRST_NUMBER, ArrivalCheck, probe
+from gossamer.mesh.core.node_parts import NodeParts
+from gossamer.mesh.core.timers import STALL_NS, Timers
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.members import LEFT
+from gossamer.mesh.state.holders.directory import may_be_partial
+from gossamer.transport.base import MILLISECOND, SECOND, Lane
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.upkeep import next_of
 
 POLL_S = 0.005  # between checks of the lanes, since a link does not report that one has become empty
 # A stop waits this many times as long for the program's data on a link that still works, by default 60 s. Its peer is

@@ -21,8 +21,9 @@ from functools import cache
 from types import MethodType
 from typing import Any, NamedTuple, Self
 
-from mesh.core.blocking import is_loop_bound, is_ours
-from mesh.transport.errors import CallDropped
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.core.blocking import is_loop_bound
+from gossamer.transport.errors import CallDropped
 
 _CURRENT: ContextVar[NodeCalls] = ContextVar("gossamer.node_calls")
 
@@ -159,7 +160,7 @@ def _proxy_class(cls: type) -> type[_Proxy] | None:
     """The class of proxies for objects of ``cls``, or None if they return no coroutines."""
     if cls is MethodType:
         return _with_special_methods(_MethodProxy, _ALWAYS_FORWARDED)
-    if not is_loop_bound(cls) or not any(map(is_ours, cls.__mro__)):
+    if not is_loop_bound(cls) or not any(is_own_code(base.__module__) for base in cls.__mro__):
         return None
     members = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
     if not any(inspect.iscoroutinefunction(member) for name, member in members.items() if not name.startswith("_")):

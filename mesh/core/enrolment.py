@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mesh.base.errors import DataOfAnotherMesh, NotAdmitted
-from mesh.state.replica.logs.secret_change import KEY, META, MeshRecord
-from mesh.transport.base import MILLISECOND, Env, Records, Storage
-from mesh.transport.identity import KEY_BYTES, Identity, Mesh
-from mesh.trust.invite import Invite
-from mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
-from mesh.trust.trust import Invitee, Trust
+from gossamer.mesh.base.errors import DataOfAnotherMesh, NotAdmitted
+from gossamer.mesh.state.replica.logs.secret_change import KEY, META, MeshRecord
+from gossamer.mesh.trust.invite import Invite
+from gossamer.mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
+from gossamer.mesh.trust.trust import Invitee, Trust
+from gossamer.transport.base import MILLISECOND, Env, Records, Storage
+from gossamer.transport.identity import KEY_BYTES, Identity, Mesh
 
 STATEMENTS = "statements"  # the table with all signed statements, by their id
 CHARTER = b"charter"  # in META

@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from crdt import CrdtError
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.messaging.content.received import Message
-from mesh.state.replica.replica import Replica
-from mesh.state.spaces import Spaces
-from mesh.transport.identity import NodeId
+from gossamer.crdt import CrdtError
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.transport.identity import NodeId
 
 # The request names a stream. The answer is the member's actor there, None if it has none yet, or "" to decline.
 ACTOR = "mesh/actor"

@@ -13,41 +13,41 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeAlias, TypeVar
 
-from mesh.base.dangers import Dangers
-from mesh.base.errors import Closed
-from mesh.base.messages import Note
-from mesh.base.uptime import uptime_ms
-from mesh.core.config import NodeConfig
-from mesh.core.context_members import ContextMembers
-from mesh.core.context_members import Peer as Peer
-from mesh.core.context_rights import ContextRights
-from mesh.core.handles import OWN_SPACES
-from mesh.core.local_disk import LocalDisk
-from mesh.core.metrics import Metrics
-from mesh.core.node_metrics import declare_metrics, declare_queues
-from mesh.core.runtime import Runtime
-from mesh.core.search import Search
-from mesh.messaging.calls.hooks import OWN
-from mesh.messaging.content.handler import RequestHandler
-from mesh.messaging.content.spans import Spans, is_in_span, outside_spans
-from mesh.protocol.facts import Fact
-from mesh.protocol.joining import CATCH_UP_S as CATCH_UP_S
-from mesh.protocol.joining import JOIN_S as JOIN_S
-from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
-from mesh.protocol.joining import UNREACHED as UNREACHED
-from mesh.protocol.joining import Awaited
-from mesh.protocol.record import PROTOCOL_VERSION as PROTOCOL_VERSION
-from mesh.state.disk.volume import CACHE_STORE as CACHE_STORE
-from mesh.state.space import Space
-from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Thread, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.offload import offloaded
-from mesh.transport.upkeep import skipped_ns
-from mesh.trust.policy import Need
+from gossamer.mesh.base.dangers import Dangers
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.base.messages import Note
+from gossamer.mesh.base.uptime import uptime_ms
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.context_members import ContextMembers
+from gossamer.mesh.core.context_members import Peer as Peer
+from gossamer.mesh.core.context_rights import ContextRights
+from gossamer.mesh.core.handles import OWN_SPACES
+from gossamer.mesh.core.local_disk import LocalDisk
+from gossamer.mesh.core.metrics import Metrics
+from gossamer.mesh.core.node_metrics import declare_metrics, declare_queues
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.core.search import Search
+from gossamer.mesh.messaging.calls.hooks import OWN
+from gossamer.mesh.messaging.content.handler import RequestHandler
+from gossamer.mesh.messaging.content.spans import Spans, is_in_span, outside_spans
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.joining import CATCH_UP_S as CATCH_UP_S
+from gossamer.mesh.protocol.joining import JOIN_S as JOIN_S
+from gossamer.mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
+from gossamer.mesh.protocol.joining import UNREACHED as UNREACHED
+from gossamer.mesh.protocol.joining import Awaited
+from gossamer.mesh.protocol.record import PROTOCOL_VERSION as PROTOCOL_VERSION
+from gossamer.mesh.state.disk.volume import CACHE_STORE as CACHE_STORE
+from gossamer.mesh.state.space import Space
+from gossamer.mesh.state.store import Store
+from gossamer.mesh.trust.policy import Need
+from gossamer.transport.base import MILLISECOND, SECOND, Hint, Link, Thread, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.offload import offloaded
+from gossamer.transport.upkeep import skipped_ns
 
 if TYPE_CHECKING:
-    from mesh.core.node import CoreNode
+    from gossamer.mesh.core.node import CoreNode
 
 T = TypeVar("T")
 E = TypeVar("E", bound="Extension")
@@ -298,7 +298,7 @@ class Context:
     @property
     def is_simulated(self) -> bool:
         """Whether the node runs in a simulated world, from which nothing may reach the real one."""
-        from mesh.transport.system_env import SystemEnv
+        from gossamer.transport.system_env import SystemEnv
 
         return not isinstance(self._env, SystemEnv)
 

@@ -19,11 +19,12 @@ from queue import Empty, SimpleQueue
 from types import FrameType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
-from mesh.core.blocking import Blocking, is_loop_bound, live_object
-from mesh.core.dropped_calls import NodeCalls
-from mesh.core.node import CoreNode
-from mesh.transport.system import at_fork
-from mesh.transport.system_env import BorrowedLoop
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.core.blocking import Blocking, is_loop_bound, live_object
+from gossamer.mesh.core.dropped_calls import NodeCalls
+from gossamer.mesh.core.node import CoreNode
+from gossamer.transport.system import at_fork
+from gossamer.transport.system_env import BorrowedLoop
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
 
@@ -170,9 +171,8 @@ def _needs_loop(function: Callable[..., Any]) -> bool:
         function = function.func
     if not isinstance(function, MethodType) or isinstance(function.__self__, Blocking):
         return False
-    is_ours = str(getattr(function, "__module__", "")).partition(".")[0] in ("crdt", "mesh")
     owner: type = function.__self__.__class__
-    return is_ours and is_loop_bound(owner)
+    return is_own_code(function.__module__) and is_loop_bound(owner)
 
 
 def as_runtime_error(error: BaseException) -> RuntimeError:

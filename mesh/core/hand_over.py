@@ -13,11 +13,11 @@ from contextlib import suppress
 from math import inf
 from typing import Any, NamedTuple, Protocol
 
-from mesh.base.callbacks import log
-from mesh.core.extension import Context, Extension
-from mesh.core.runtime import Runtime
-from mesh.state.replica.logs.secret_change import META
-from mesh.transport.base import Storage
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.state.replica.logs.secret_change import META
+from gossamer.transport.base import Storage
 
 # The hand-over gives up only after this many rounds without progress. One lost request can make a single round last
 # longer than ``patience_s``.

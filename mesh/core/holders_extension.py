@@ -8,11 +8,11 @@ node's copy of one. The frames of a direct topic go straight to its subscribers,
 
 from __future__ import annotations
 
-from mesh.core.disk_reads import DiskReads
-from mesh.core.escrow import Escrow
-from mesh.core.extension import Context, Extension
-from mesh.core.hand_over import Round, hand_over
-from mesh.core.runtime import Runtime
+from gossamer.mesh.core.disk_reads import DiskReads
+from gossamer.mesh.core.escrow import Escrow
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.hand_over import Round, hand_over
+from gossamer.mesh.core.runtime import Runtime
 
 PAUSE_S = 0.01  # between counts of the spaces that are left
 

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from mesh.base.errors import Closed
+from gossamer.mesh.base.errors import Closed
 
 T = TypeVar("T")
 

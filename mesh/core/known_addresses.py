@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TypeAlias
 
-from mesh.core.runtime import Runtime
-from mesh.state.replica.logs.secret_change import META
-from mesh.transport.base import Put, Records
-from mesh.transport.identity import KEY_BYTES, NodeId
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.state.replica.logs.secret_change import META
+from gossamer.transport.base import Put, Records
+from gossamer.transport.identity import KEY_BYTES, NodeId
 
 KNOWN = "known"  # a table: the addresses of members, by their key
 SEEDS = b"seeds"  # in ``META``: the given addresses through which this node has joined

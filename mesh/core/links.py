@@ -14,17 +14,17 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from mesh.base.messages import Disconnect, LinkMessage, Neighbour, Probe, ProbeAck
-from mesh.core.node_parts import NodeParts
-from mesh.core.second_process import SecondProcesses
-from mesh.protocol import effects as do
-from mesh.protocol.facts import MemberDown, PeerMisbehaved, PeerRefused
-from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.errors import KeyCopied, WrongVersion
-from mesh.transport.identity import NodeId
-from mesh.transport.link import EstablishedLink
-from mesh.transport.opening import Refusal
+from gossamer.mesh.base.messages import Disconnect, LinkMessage, Neighbour, Probe, ProbeAck
+from gossamer.mesh.core.node_parts import NodeParts
+from gossamer.mesh.core.second_process import SecondProcesses
+from gossamer.mesh.protocol import effects as do
+from gossamer.mesh.protocol.facts import MemberDown, PeerMisbehaved, PeerRefused
+from gossamer.transport.base import SECOND, Env, Lane
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.errors import KeyCopied, WrongVersion
+from gossamer.transport.identity import NodeId
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.opening import Refusal
 
 COPIES_MAX = 8  # addresses of other processes with this node's key that are remembered
 COMPARE_NS = 2 * SECOND  # after the first neighbour has listed its logs, a new node waits this long for the others

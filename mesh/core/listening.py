@@ -6,11 +6,11 @@ import errno
 import socket
 from collections.abc import Callable, Sequence
 
-from mesh.base.errors import CannotListen, MayNotListen
-from mesh.core.config import PORTS_TRIED
-from mesh.transport.address import ALL_INTERFACES, split_address
-from mesh.transport.base import Conduit, Listener, Transport
-from mesh.transport.system.network import is_port_taken
+from gossamer.mesh.base.errors import CannotListen, MayNotListen
+from gossamer.mesh.core.config import PORTS_TRIED
+from gossamer.transport.address import ALL_INTERFACES, split_address
+from gossamer.transport.base import Conduit, Listener, Transport
+from gossamer.transport.system.network import is_port_taken
 
 
 async def listen(

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from mesh.core.context_members import ContextMembers
-from mesh.core.runtime import Runtime
-from mesh.protocol.generations import read_stream
-from mesh.state.base import records
-from mesh.state.disk.journal import Journal
-from mesh.state.disk.temporary_copies import remove_stale_copies
-from mesh.state.disk.volume import directory_of, disk_space
-from mesh.transport.base import Storage, StorageFault
-from mesh.trust.statements import is_own_space
+from gossamer.mesh.core.context_members import ContextMembers
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.journal import Journal
+from gossamer.mesh.state.disk.temporary_copies import remove_stale_copies
+from gossamer.mesh.state.disk.volume import directory_of, disk_space
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.base import Storage, StorageFault
 
 
 class LocalDisk:
@@ -123,7 +123,7 @@ class Table:
 
 def open_directory(data: Path) -> Storage | None:
     """The tables of a node that is not running, or None if no node has used ``data``. Raises ``StorageFault``."""
-    from mesh.state.disk.memory import open_storage
-    from mesh.state.disk.sqlite import FILE
+    from gossamer.mesh.state.disk.memory import open_storage
+    from gossamer.mesh.state.disk.sqlite import FILE
 
     return open_storage(str(data)) if (data / FILE).is_file() else None

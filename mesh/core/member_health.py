@@ -12,13 +12,13 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.base.errors import MeshError
-from mesh.base.messages import ORIGIN, SEQ, STREAM
-from mesh.core.extension import Context
-from mesh.core.membership import Member
-from mesh.messaging.content.received import Request
-from mesh.state.positions import LogPositions
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.messages import ORIGIN, SEQ, STREAM
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.mesh.state.positions import LogPositions
+from gossamer.transport.identity import NodeId
 
 LAG = "mesh/lag"  # a request with ``Heads``; see ``Lags._answer``
 ANSWER_S = 3.0  # the lag of a member that takes longer is unknown

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Any
 
-from mesh.base.member_state import MemberState
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.member_state import MemberState
+from gossamer.transport.identity import NodeId
 
 
 @dataclass(frozen=True, slots=True)

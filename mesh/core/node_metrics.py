@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
-from mesh.core.config import NodeConfig
-from mesh.core.metrics import Fill, Labels, Metrics
-from mesh.core.runtime import Runtime
-from mesh.protocol import facts
-from mesh.protocol.reasons import DropReason
-from mesh.state.disk.volume import DiskSpace, disk_space
-from mesh.transport.base import Lane
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.metrics import Fill, Labels, Metrics
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.protocol import facts
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.disk.volume import DiskSpace, disk_space
+from gossamer.transport.base import Lane
 
 MEMBER_STATES = ("alive", "suspect", "down", "left", "retired")
 EVENTS = tuple(getattr(facts, class_name).name for class_name in facts.__all__ if class_name != "Fact")

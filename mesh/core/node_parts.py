@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from mesh.base.waits import Progress
-from mesh.core.delivery import Delivery
-from mesh.core.serving import Serving
-from mesh.messaging.content.guard import Guard
-from mesh.messaging.topics.topic import Topics
-from mesh.protocol.effects import Event
-from mesh.protocol.facts import Fact
-from mesh.protocol.joining import Joining
-from mesh.protocol.stack import Stack
-from mesh.state.spaces import Spaces
-from mesh.transport.base import Env, Storage
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
+from gossamer.mesh.base.waits import Progress
+from gossamer.mesh.core.delivery import Delivery
+from gossamer.mesh.core.serving import Serving
+from gossamer.mesh.messaging.content.guard import Guard
+from gossamer.mesh.messaging.topics.topic import Topics
+from gossamer.mesh.protocol.effects import Event
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.joining import Joining
+from gossamer.mesh.protocol.stack import Stack
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.transport.base import Env, Storage
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink
 
 
 class NodeParts(Protocol):

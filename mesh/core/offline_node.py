@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from mesh.core.config import NodeConfig
-from mesh.core.known_addresses import Known, KnownAddresses
-from mesh.core.node import CoreNode
-from mesh.core.release import RELEASED
-from mesh.core.runtime import Runtime
-from mesh.state.replica.logs.secret_change import KEY, META, NODE_NAME, MeshRecord
-from mesh.transport.base import Env, Records, Storage, StorageFault
-from mesh.transport.identity import KEY_BYTES, Mesh
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.known_addresses import Known, KnownAddresses
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.core.release import RELEASED
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.state.replica.logs.secret_change import KEY, META, NODE_NAME, MeshRecord
+from gossamer.transport.base import Env, Records, Storage, StorageFault
+from gossamer.transport.identity import KEY_BYTES, Mesh
 
 GRACE_S = 3600.0  # an import that has begun to write is finished even after Ctrl-C
 

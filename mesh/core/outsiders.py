@@ -2,10 +2,10 @@
 
 import sys
 
-from mesh.base.own_mesh import PREFIX
-from mesh.core.runtime import Runtime
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.own_mesh import PREFIX
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId
 
 NODES_MAX = 65_536  # the oldest are forgotten
 

@@ -13,15 +13,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Extension
-from mesh.core.runtime import Runtime
-from mesh.protocol.effects import Announce
-from mesh.protocol.record import Keeping
-from mesh.state.replica.logs.secret_change import META
-from mesh.transport.backoff import Backoff
-from mesh.transport.base import Storage
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.protocol.effects import Announce
+from gossamer.mesh.protocol.record import Keeping
+from gossamer.mesh.state.replica.logs.secret_change import META
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.base import Storage
+from gossamer.transport.upkeep import Upkeep
 
 RELEASED = b"released"  # in ``META``: not empty if the node has handed over all that it had as a keeper
 AGAIN_S = 0.2  # between checks of the hand-over, at first

@@ -11,12 +11,12 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
-from mesh.base.errors import NotAdmitted
-from mesh.core.node_parts import NodeParts
-from mesh.transport.errors import AdmissionError, InvitationFull
-from mesh.transport.identity import NodeId
-from mesh.trust.statements import ReplicaInvitation
-from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
+from gossamer.mesh.base.errors import NotAdmitted
+from gossamer.mesh.core.node_parts import NodeParts
+from gossamer.mesh.trust.statements import ReplicaInvitation
+from gossamer.mesh.trust.trust import REPLICA_KEYS_MAX, Trust
+from gossamer.transport.errors import AdmissionError, InvitationFull
+from gossamer.transport.identity import NodeId
 
 VACANCY_S = 45.0  # a new replica waits this long for one that stops, or whose crash is not noticed yet
 RIVALS_S = 1.0  # the wait before each check, to learn of replicas that join through other members meanwhile

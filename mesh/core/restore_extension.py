@@ -15,16 +15,16 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt import CrdtError
-from mesh.base.errors import AccessDenied, MeshError
-from mesh.core.extension import JOIN_S, Context, Extension
-from mesh.messaging.content.received import Message
-from mesh.protocol.facts import NodeRestored
-from mesh.state.disk.restore_mark import RestoreMark
-from mesh.transport.backoff import Backoff
-from mesh.transport.base import Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from gossamer.crdt import CrdtError
+from gossamer.mesh.base.errors import AccessDenied, MeshError
+from gossamer.mesh.core.extension import JOIN_S, Context, Extension
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.mesh.protocol.facts import NodeRestored
+from gossamer.mesh.state.disk.restore_mark import RestoreMark
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.base import Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 POSITIONS = "mesh/restore/positions"
 TIME = "mesh/restore/time"

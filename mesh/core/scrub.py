@@ -13,17 +13,17 @@ from typing import Any, Protocol, runtime_checkable
 
 import msgspec
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.core.disk_reads import ASK_S, HEADS, Heads
-from mesh.core.extension import Context, Extension
-from mesh.core.handles import listed_spaces
-from mesh.state.replica.repair import losses
-from mesh.state.replica.repair.losses import LostData
-from mesh.transport.backoff import Backoff
-from mesh.transport.base import Thread, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.offload import offloaded
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.core.disk_reads import ASK_S, HEADS, Heads
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.handles import listed_spaces
+from gossamer.mesh.state.replica.repair import losses
+from gossamer.mesh.state.replica.repair.losses import LostData
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.base import Thread, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.offload import offloaded
+from gossamer.transport.upkeep import Upkeep
 
 SCRUB_AFTER_S = 300.0  # the delay between the node's start and its first scrub
 SCRUB_BYTES_PER_S = 1 << 20

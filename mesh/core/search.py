@@ -13,18 +13,18 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from mesh.base.messages import Note
-from mesh.core.runtime import Runtime
-from mesh.core.timers import STALL_NS
-from mesh.protocol.effects import Slot
-from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S
-from mesh.protocol.members import Member
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.transport.base import SECOND, Timer
-from mesh.transport.errors import WrongSecret
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import next_of
-from mesh.trust.policy import request_need
+from gossamer.mesh.base.messages import Note
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.core.timers import STALL_NS
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S
+from gossamer.mesh.protocol.members import Member
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.trust.policy import request_need
+from gossamer.transport.base import SECOND, Timer
+from gossamer.transport.errors import WrongSecret
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import next_of
 
 TICK_S = 0.25  # the longest interval at which a new node checks whether to extend its search
 TICK_NS = int(TICK_S * SECOND)

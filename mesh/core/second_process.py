@@ -11,12 +11,12 @@ from functools import partial
 
 from msgspec import Struct, field
 
-from mesh.base.messages import LinkMessage, Note, Probe
-from mesh.protocol.members import MemberTable
-from mesh.transport.base import SECOND, Env, Timer
-from mesh.transport.handshake import Proven
-from mesh.transport.identity import NodeId
-from mesh.transport.link import EstablishedLink
+from gossamer.mesh.base.messages import LinkMessage, Note, Probe
+from gossamer.mesh.protocol.members import MemberTable
+from gossamer.transport.base import SECOND, Env, Timer
+from gossamer.transport.handshake import Proven
+from gossamer.transport.identity import NodeId
+from gossamer.transport.link import EstablishedLink
 
 # A probe for a member without a link, which others relay. The answer is its body, followed by the boot.
 ASK = "mesh/boot/ask"

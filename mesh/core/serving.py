@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 
-from mesh.base.dispatch import Handled
-from mesh.base.messages import OPEN_OFFERS_MAX, BlockRequest, SnapshotDone
-from mesh.core.snapshot_offers import Messages, SnapshotOffers
-from mesh.messaging.topics.topic import Topics
-from mesh.protocol.effects import Event, Held, PushRefused, Served, Slot
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.spaces import Spaces
-from mesh.transport.base import Env, Lane, Link
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import OPEN_OFFERS_MAX, BlockRequest, SnapshotDone
+from gossamer.mesh.core.snapshot_offers import Messages, SnapshotOffers
+from gossamer.mesh.messaging.topics.topic import Topics
+from gossamer.mesh.protocol.effects import Event, Held, PushRefused, Served, Slot
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.transport.base import Env, Lane, Link
+from gossamer.transport.identity import NodeId
 
 READ_BYTES = 64 << 10  # from the journal at a time, per peer
 TURN_BYTES = 256 << 10  # sent to a peer before the loop gets a turn: a few milliseconds

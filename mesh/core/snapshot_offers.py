@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 
-from mesh.base.messages import BLOCK_DATA_BYTES, OPEN_OFFERS_MAX, BlockData, BlockRequest, SnapshotOffer
-from mesh.base.wire import encode
-from mesh.state.disk.pieces import PIECE_BYTES, PieceReader
-from mesh.state.replica.joining.chunks import Chunker
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, Env, StorageFault, Timer
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import BLOCK_DATA_BYTES, OPEN_OFFERS_MAX, BlockData, BlockRequest, SnapshotOffer
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.state.disk.pieces import PIECE_BYTES, PieceReader
+from gossamer.mesh.state.replica.joining.chunks import Chunker
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, Env, StorageFault, Timer
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId
 
 UNUSED_NS = 30 * SECOND  # an offer ends if no request follows it within this time
 IDLE_NS = 120 * SECOND  # and after this time without a further request; guess: enough to reconnect or to restart

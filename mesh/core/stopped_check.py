@@ -6,15 +6,15 @@ import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
 
-from mesh.core.directory_copy import ARCHIVE
-from mesh.core.stopped_node import verify_space
-from mesh.state.base import records
-from mesh.state.disk import index_files, lost_data
-from mesh.state.disk.broken_files import is_whole
-from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.replica.repair import losses
-from mesh.state.replica.repair.losses import LostData
-from mesh.transport.base import Storage
+from gossamer.mesh.core.directory_copy import ARCHIVE
+from gossamer.mesh.core.stopped_node import verify_space
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import index_files, lost_data
+from gossamer.mesh.state.disk.broken_files import is_whole
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.replica.repair import losses
+from gossamer.mesh.state.replica.repair.losses import LostData
+from gossamer.transport.base import Storage
 
 
 def check_directory(directory: Path, *, accepts: bool = False) -> list[LostData]:

@@ -9,21 +9,21 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from crdt import Document, InvalidValue
-from crdt.tables.cells import Cell
-from crdt.tables.index import Index
-from crdt.tables.mirror_database import Connection, Failure, Snapshot
-from crdt.tables.rows import Rows
-from crdt.tables.sql_results import SqlResult
-from crdt.tables.sql_tables import TableModel
-from crdt.tables.statement import Checked, Fields, check, run, view
-from mesh.base.state_config import StateConfig
-from mesh.core.stopped_node import StoredSpace
-from mesh.state.disk.index_files import IndexFiles
-from mesh.state.disk.temporary_space import CHECK_NS_MIN, TemporarySpace
-from mesh.state.replica.statements import fields_of
-from mesh.state.replica.table_models import stored_models
-from mesh.transport.base import SECOND, StorageFault
+from gossamer.crdt import Document, InvalidValue
+from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.index import Index
+from gossamer.crdt.tables.mirror_database import Connection, Failure, Snapshot
+from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.sql_results import SqlResult
+from gossamer.crdt.tables.sql_tables import TableModel
+from gossamer.crdt.tables.statement import Checked, Fields, check, run, view
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.stopped_node import StoredSpace
+from gossamer.mesh.state.disk.index_files import IndexFiles
+from gossamer.mesh.state.disk.temporary_space import CHECK_NS_MIN, TemporarySpace
+from gossamer.mesh.state.replica.statements import fields_of
+from gossamer.mesh.state.replica.table_models import stored_models
+from gossamer.transport.base import SECOND, StorageFault
 
 CACHE_BYTES = 16 << 20  # guess; for the temporary mirror
 TIMEOUT_S = StateConfig().sql_timeout_s

@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-from mesh.core.enrolment import is_enrolled
-from mesh.core.known_addresses import KNOWN, KnownAddresses
-from mesh.core.stopped_node import connect_read_only
-from mesh.protocol.generations import read_stream
-from mesh.state.base import records
-from mesh.state.disk.sqlite import FILE
-from mesh.state.disk.sqlite_rows import IntactRows
-from mesh.state.replica.logs.secret_change import KEY, META, MeshRecord
-from mesh.transport.base import Records
-from mesh.transport.identity import KEY_BYTES
-from mesh.trust.statements import is_own_space
+from gossamer.mesh.core.enrolment import is_enrolled
+from gossamer.mesh.core.known_addresses import KNOWN, KnownAddresses
+from gossamer.mesh.core.stopped_node import connect_read_only
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.sqlite import FILE
+from gossamer.mesh.state.disk.sqlite_rows import IntactRows
+from gossamer.mesh.state.replica.logs.secret_change import KEY, META, MeshRecord
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.base import Records
+from gossamer.transport.identity import KEY_BYTES
 
 
 def has_data(directory: Path) -> bool:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 
-from mesh.transport.base import MILLISECOND, Env, Timer
-from mesh.transport.upkeep import UpkeepCall, skipped_ns
+from gossamer.transport.base import MILLISECOND, Env, Timer
+from gossamer.transport.upkeep import UpkeepCall, skipped_ns
 
 LATE_NS = 50 * MILLISECOND  # a shorter delay is ordinary jitter
 STALL_NS = 500 * MILLISECOND  # after a longer delay, neighbours may have closed their links

@@ -1,5 +1,5 @@
 """Messages between nodes: requests, streams, durable messages and topics. See ``docs/guides/messages.md``."""
 
-from mesh.messaging.content.received import Message, Request
+from gossamer.mesh.messaging.content.received import Message, Request
 
 __all__ = ["Message", "Request"]

@@ -6,10 +6,10 @@ holder. So the mesh records the lines once, at the first start of a gateway that
 
 from __future__ import annotations
 
-from mesh.base.errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.extensions.http.token_file import TokenFile
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.http.token_file import TokenFile
 
 KEY = "former-names"  # a set of [time of the record, name, former name]
 

@@ -10,7 +10,7 @@ messages of all topics. A log is the chain of signed frames that one origin (a n
 one stream.
 """
 
-from mesh.protocol.members import MemberView
-from mesh.protocol.stack import Stack, StackConfig
+from gossamer.mesh.protocol.members import MemberView
+from gossamer.mesh.protocol.stack import Stack, StackConfig
 
 __all__ = ["MemberView", "Stack", "StackConfig"]

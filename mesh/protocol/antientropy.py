@@ -17,8 +17,8 @@ from itertools import islice
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.base.messages import Digest, Have, Vector, Want
-from mesh.protocol.effects import (
+from gossamer.mesh.base.messages import Digest, Have, Vector, Want
+from gossamer.mesh.protocol.effects import (
     Arriving,
     CancelTimer,
     Effect,
@@ -37,11 +37,11 @@ from mesh.protocol.effects import (
     TimerFired,
     slot_of,
 )  # fmt: skip
-from mesh.protocol.facts import Dropped
-from mesh.protocol.logs import Logs
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.facts import Dropped
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import NodeId
 
 Event: TypeAlias = Started | LinkUp | LinkClosed | Received | Arriving | LoopLate | Held | Forked | TimerFired | Leave
 

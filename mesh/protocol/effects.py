@@ -15,10 +15,10 @@ from typing import NamedTuple, TypeAlias, final
 
 from msgspec import Struct
 
-from mesh.base.messages import LinkMessage
-from mesh.protocol.facts import Fact
-from mesh.protocol.record import Keeping, Status
-from mesh.transport.identity import NodeId, Origin, origin_of
+from gossamer.mesh.base.messages import LinkMessage
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.record import Keeping, Status
+from gossamer.transport.identity import NodeId, Origin, origin_of
 
 
 class Slot(NamedTuple):

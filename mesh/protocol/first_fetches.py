@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.protocol.effects import TRANSIENT, Slot
-from mesh.protocol.local_state import LocalState
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.effects import TRANSIENT, Slot
+from gossamer.mesh.protocol.local_state import LocalState
+from gossamer.transport.identity import NodeId
 
 
 class FirstFetches:

@@ -17,12 +17,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from mesh.base.messages import Digest, Listen
-from mesh.protocol.effects import Effect, Send, SetTimer
-from mesh.protocol.hyparview import HyParView
-from mesh.protocol.logs import Logs
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Digest, Listen
+from gossamer.mesh.protocol.effects import Effect, Send, SetTimer
+from gossamer.mesh.protocol.hyparview import HyParView
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import NodeId
 
 LISTEN = ("tree", "listen")  # the timer after which the announcers are chosen again
 

@@ -31,8 +31,8 @@ from typing import TypeAlias, assert_never, cast, get_args
 
 from msgspec import Struct
 
-from mesh.base.messages import Contact, Disconnect, Shuffle
-from mesh.protocol.effects import (
+from gossamer.mesh.base.messages import Contact, Disconnect, Shuffle
+from gossamer.mesh.protocol.effects import (
     CancelTimer,
     CloseLink,
     Connect,
@@ -52,11 +52,11 @@ from mesh.protocol.effects import (
     TimerFired,
     Wanted,
 )  # fmt: skip
-from mesh.protocol.facts import LinkLost, LinkOpened
-from mesh.protocol.members import ALIVE, DOWN, LEFT, MemberChanged, MemberForgotten, State
-from mesh.protocol.ring import RingCheck
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.facts import LinkLost, LinkOpened
+from gossamer.mesh.protocol.members import ALIVE, DOWN, LEFT, MemberChanged, MemberForgotten, State
+from gossamer.mesh.protocol.ring import RingCheck
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import NodeId
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | Received | TimerFired | Leave | MemberChanged | MemberForgotten

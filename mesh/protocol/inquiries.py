@@ -19,11 +19,11 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from mesh.base.messages import ProbeFor
-from mesh.protocol.effects import CancelTimer, Connect, Effect, Send, SetTimer
-from mesh.protocol.members import Member
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import ProbeFor
+from gossamer.mesh.protocol.effects import CancelTimer, Connect, Effect, Send, SetTimer
+from gossamer.mesh.protocol.members import Member
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 
 QUEUED_NS_MAX = 30 * SECOND  # the longest wait for a verdict behind other data: about 1 MB at 256 kbit/s
 

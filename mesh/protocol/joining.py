@@ -32,8 +32,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal, Protocol, TypeVar, assert_never
 
-from mesh.base.errors import UNREACHED as UNREACHED
-from mesh.protocol.effects import Slot
+from gossamer.mesh.base.errors import UNREACHED as UNREACHED
+from gossamer.mesh.protocol.effects import Slot
 
 JoinState = Literal["searching", "syncing", "joined", "alone", "unreached"]
 

@@ -16,10 +16,10 @@ from collections.abc import Callable, Container
 
 from msgspec import Struct
 
-from mesh.base.messages import Probe, Release, Retain
-from mesh.protocol.effects import CloseLink, Send
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Probe, Release, Retain
+from gossamer.mesh.protocol.effects import CloseLink, Send
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import NodeId
 
 TICK_NS = 250 * MILLISECOND
 FRESH_TICKS = 12  # a link that was silent for longer is probed before use: the overlay notices a partition in this time

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.effects import Slot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

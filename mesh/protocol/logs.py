@@ -15,12 +15,12 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from mesh.base.messages import Have
-from mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
-from mesh.protocol.first_fetches import FirstFetches
-from mesh.protocol.generations import Generations
-from mesh.protocol.local_state import NO_SPACES, LocalState
-from mesh.transport.identity import NodeId, Origin, fingerprint, framed
+from gossamer.mesh.base.messages import Have
+from gossamer.mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
+from gossamer.mesh.protocol.first_fetches import FirstFetches
+from gossamer.mesh.protocol.generations import Generations
+from gossamer.mesh.protocol.local_state import NO_SPACES, LocalState
+from gossamer.transport.identity import NodeId, Origin, fingerprint, framed
 
 NOTHING = Head(0, bytes(16))  # the head of a log of which this node has no frame
 _FRAMED_HEAD = struct.Struct(">IQI16s").pack  # the same bytes as ``framed`` gives for a sequence number and a hash

@@ -14,9 +14,9 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from mesh.base.member_state import MemberState
-from mesh.protocol.record import MemberRecord
-from mesh.transport.identity import NodeId, fingerprint
+from gossamer.mesh.base.member_state import MemberState
+from gossamer.mesh.protocol.record import MemberRecord
+from gossamer.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # in a larger mesh, news and frames come in bursts and are batched
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from mesh.protocol.members import MemberTable
-from mesh.protocol.record import MemberRecord
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.members import MemberTable
+from gossamer.mesh.protocol.record import MemberRecord
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 
 NODES_MAX = 1024  # further ones are refused too, but not reported
 SILENT_NS = 120 * SECOND  # a refused node dials again within 90 s, so after this time it has stopped or is out of reach

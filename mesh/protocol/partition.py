@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from mesh.protocol.effects import Effect, Emit, SetTimer
-from mesh.protocol.facts import PartitionHealed, PartitionSuspected
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.effects import Effect, Emit, SetTimer
+from gossamer.mesh.protocol.facts import PartitionHealed, PartitionSuspected
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId
 
 SUSPECTED = ("partition", "suspected")  # the timer that ends a window in which members went down
 HEALED = ("partition", "healed")  # the timer that ends a window in which members returned

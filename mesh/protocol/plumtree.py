@@ -30,8 +30,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.base.messages import ENTRIES_MAX, Graft, IHave, Listen, Prune, Want
-from mesh.protocol.effects import (
+from gossamer.mesh.base.messages import ENTRIES_MAX, Graft, IHave, Listen, Prune, Want
+from gossamer.mesh.protocol.effects import (
     TRANSIENT,
     CancelTimer,
     Effect,
@@ -55,13 +55,13 @@ from mesh.protocol.effects import (
     TimerFired,
     slot_of,
 )  # fmt: skip
-from mesh.protocol.frame_sources import LISTEN, FrameSources, TellersConfig
-from mesh.protocol.hyparview import HyParView
-from mesh.protocol.logs import Logs
-from mesh.protocol.members import MEMBERS_FEW
-from mesh.protocol.routes import Routes
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId, Origin, origin_of
+from gossamer.mesh.protocol.frame_sources import LISTEN, FrameSources, TellersConfig
+from gossamer.mesh.protocol.hyparview import HyParView
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.mesh.protocol.members import MEMBERS_FEW
+from gossamer.mesh.protocol.routes import Routes
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId, Origin, origin_of
 
 Event: TypeAlias = (
     LinkUp | LinkClosed | Received | Held | PushRefused | Served | Repeated | Gap | Implied | Spent | Forked

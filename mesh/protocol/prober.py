@@ -19,11 +19,11 @@ from typing import NamedTuple, TypeAlias, assert_never
 
 from msgspec import Struct
 
-from mesh.base.messages import PROBE_INTERVAL_MS_MAX, Probe, ProbeAck, ProbeFor, ProbeVerdict
-from mesh.protocol.effects import CancelTimer, CloseLink, Effect, Send, SetTimer
-from mesh.protocol.members import MemberTable
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import PROBE_INTERVAL_MS_MAX, Probe, ProbeAck, ProbeFor, ProbeVerdict
+from gossamer.mesh.protocol.effects import CancelTimer, CloseLink, Effect, Send, SetTimer
+from gossamer.mesh.protocol.members import MemberTable
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId
 
 RING_LINKS = 2  # a node's links in the ring, on average: one to its successor, and one from its predecessor
 SENT_MAX = 8  # probes whose time of sending is kept; the answer to an older one gives no round-trip time

@@ -12,8 +12,8 @@ from collections.abc import Container, Iterable
 from heapq import nsmallest
 from itertools import takewhile
 
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import NodeId
 
 WINDOW_NS = 10 * SECOND  # failures within this time count together, and the check lasts as long after the last
 # In a mass failure at least this many members go down. In addition, either they are a twentieth of the remaining mesh,

@@ -21,10 +21,10 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from mesh.base.messages import RECORDS_MAX, LinkMessage, Records, Rumour
-from mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
-from mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved, PeerRefused
-from mesh.protocol.members import (
+from gossamer.mesh.base.messages import RECORDS_MAX, LinkMessage, Records, Rumour
+from gossamer.mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
+from gossamer.mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved, PeerRefused
+from gossamer.mesh.protocol.members import (
     ALIVE,
     DOWN,
     LEFT,
@@ -36,12 +36,12 @@ from mesh.protocol.members import (
     MemberTable,
     State,
 )
-from mesh.protocol.outdated import OutdatedNodes
-from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, Keeping, MemberRecord, Status, decode, sign
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.errors import PeerFault, WrongVersion
-from mesh.transport.identity import Identity, Mesh, NodeId
+from gossamer.mesh.protocol.outdated import OutdatedNodes
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, Keeping, MemberRecord, Status, decode, sign
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.errors import PeerFault, WrongVersion
+from gossamer.transport.identity import Identity, Mesh, NodeId
 
 GATHER = ("swim", "gather")  # the timer that sends the batch of records
 GATHER_NS = 5 * MILLISECOND  # guess: about what the same news takes to come by the other links of a LAN

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from mesh.protocol.effects import TRANSIENT, Slot
-from mesh.protocol.hyparview import HyParView
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.protocol.effects import TRANSIENT, Slot
+from gossamer.mesh.protocol.hyparview import HyParView
+from gossamer.transport.identity import NodeId, Origin
 
 # The eager and the lazy peers of a log, in the order of the links. The log's author is in neither.
 Route: TypeAlias = tuple[tuple[NodeId, ...], tuple[NodeId, ...]]

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import assert_never
 
-from mesh.base.dispatch import join
-from mesh.base.messages import Digest
-from mesh.protocol.antientropy import AntiEntropy, AntiEntropyConfig
-from mesh.protocol.effects import (
+from gossamer.mesh.base.dispatch import join
+from gossamer.mesh.base.messages import Digest
+from gossamer.mesh.protocol.antientropy import AntiEntropy, AntiEntropyConfig
+from gossamer.mesh.protocol.effects import (
     Announce,
     Arriving,
     DialRefused,
@@ -45,17 +45,17 @@ from mesh.protocol.effects import (
     Unreachable,
     Wanted,
 )  # fmt: skip
-from mesh.protocol.hyparview import HyParView, HyParViewConfig
-from mesh.protocol.local_state import NO_SPACES, LocalState
-from mesh.protocol.logs import Logs
-from mesh.protocol.members import MemberChanged, MemberForgotten, MemberView
-from mesh.protocol.plumtree import Plumtree, PlumtreeConfig
-from mesh.protocol.record import Keeping
-from mesh.protocol.swim import Event as SwimEvent
-from mesh.protocol.swim import Swim, SwimConfig
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.discovery.lan_multicast_core import RESPONDERS
-from mesh.transport.identity import Identity, Mesh, NodeId
+from gossamer.mesh.protocol.hyparview import HyParView, HyParViewConfig
+from gossamer.mesh.protocol.local_state import NO_SPACES, LocalState
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.mesh.protocol.members import MemberChanged, MemberForgotten, MemberView
+from gossamer.mesh.protocol.plumtree import Plumtree, PlumtreeConfig
+from gossamer.mesh.protocol.record import Keeping
+from gossamer.mesh.protocol.swim import Event as SwimEvent
+from gossamer.mesh.protocol.swim import Swim, SwimConfig
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.discovery.lan_multicast_core import RESPONDERS
+from gossamer.transport.identity import Identity, Mesh, NodeId
 
 # A new node dials members itself, so their dials of it are needed only if a firewall blocks its own.
 DIAL_DELAY_NS = 125 * MILLISECOND  # the new node is then still searching

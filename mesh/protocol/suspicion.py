@@ -10,9 +10,9 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from mesh.protocol.effects import CancelTimer, SetTimer
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.effects import CancelTimer, SetTimer
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.base.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
-from mesh.protocol.effects import (
+from gossamer.mesh.base.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
+from gossamer.mesh.protocol.effects import (
     Announce,
     CancelTimer,
     CloseLink,
@@ -39,16 +39,25 @@ from mesh.protocol.effects import (
     TimerFired,
     Unreachable,
 )  # fmt: skip
-from mesh.protocol.facts import MemberDown
-from mesh.protocol.inquiries import Finding, Inquiries, InquiryEffect, InquiryEnded
-from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
-from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
-from mesh.protocol.prober import LinkWatch, Prober, ProberConfig, ProberEffect, Silent
-from mesh.protocol.record import Keeping, MemberRecord
-from mesh.protocol.roster import GATHER, Accused, Roster, RosterEffect
-from mesh.protocol.suspicion import SuspicionConfig, Suspicions
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import Identity, Mesh, NodeId
+from gossamer.mesh.protocol.facts import MemberDown
+from gossamer.mesh.protocol.inquiries import Finding, Inquiries, InquiryEffect, InquiryEnded
+from gossamer.mesh.protocol.members import (
+    ALIVE,
+    DOWN,
+    LEFT,
+    SUSPECT,
+    Member,
+    MemberChanged,
+    MemberForgotten,
+    MemberView,
+)
+from gossamer.mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
+from gossamer.mesh.protocol.prober import LinkWatch, Prober, ProberConfig, ProberEffect, Silent
+from gossamer.mesh.protocol.record import Keeping, MemberRecord
+from gossamer.mesh.protocol.roster import GATHER, Accused, Roster, RosterEffect
+from gossamer.mesh.protocol.suspicion import SuspicionConfig, Suspicions
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import Identity, Mesh, NodeId
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Expel | Leave

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-from mesh.protocol.generations import Generations, read_stream
-from mesh.state.base.services import Services
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.state.holders.holders import Holders
-from mesh.state.intake.authorization import Authorization
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.replica import Replica
-from mesh.transport.identity import NodeId, Origin
-from mesh.trust import cutoff
-from mesh.trust.cutoff import Position
-from mesh.trust.notice import Notice
+from gossamer.mesh.protocol.generations import Generations, read_stream
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.state.holders.holders import Holders
+from gossamer.mesh.state.intake.authorization import Authorization
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.trust import cutoff
+from gossamer.mesh.trust.cutoff import Position
+from gossamer.mesh.trust.notice import Notice
+from gossamer.transport.identity import NodeId, Origin
 
 
 class Cutoffs:

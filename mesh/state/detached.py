@@ -21,21 +21,21 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from crdt.core.blocks import DIGEST_BYTES, Block
-from crdt.engine.paging import Maps, blocks_in, maps_in, tables_in
-from mesh.base.pinned_path import file_identity
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.disk.volume import directory_of
-from mesh.state.replica.compaction.base import unpin_blocks
-from mesh.state.replica.model.bundle import BundleWriter
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, KeyRange, Storage, StorageFault, Thread
-from mesh.transport.offload import offloaded
-from mesh.transport.system import at_fork, files
+from gossamer.crdt.core.blocks import DIGEST_BYTES, Block
+from gossamer.crdt.engine.paging import Maps, blocks_in, maps_in, tables_in
+from gossamer.mesh.base.pinned_path import file_identity
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.volume import directory_of
+from gossamer.mesh.state.replica.compaction.base import unpin_blocks
+from gossamer.mesh.state.replica.model.bundle import BundleWriter
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, KeyRange, Storage, StorageFault, Thread
+from gossamer.transport.offload import offloaded
+from gossamer.transport.system import at_fork, files
 
 if TYPE_CHECKING:
-    from mesh.state.disk.read_only import ReadOnlyDatabase
+    from gossamer.mesh.state.disk.read_only import ReadOnlyDatabase
 
 RESIDENT_BYTES_MAX = 4 << 20  # size of the blocks in a node's memory, across all spaces; about 60,000 small records
 LENT_NS = 600 * SECOND  # guess: how long the workers of a pool read what they had at their fork
@@ -141,7 +141,7 @@ class Detachment:
 
     def in_child(self) -> None:
         """Stop using the connections of the parent. SQLite forbids that, and a query could damage an index."""
-        from mesh.state.disk.read_only import ReadOnlyDatabase
+        from gossamer.mesh.state.disk.read_only import ReadOnlyDatabase
 
         assert self._directory is not None
         database = ReadOnlyDatabase(self._directory)
@@ -226,7 +226,7 @@ class _StoppedDirectory:
     def find(cls, directory: Path | None) -> _StoppedDirectory | None:
         if directory is None or not _STOPPED:
             return None
-        from mesh.state.disk.sqlite import FILE
+        from gossamer.mesh.state.disk.sqlite import FILE
 
         identity = file_identity(directory / FILE)
         return None if identity is None else _STOPPED.get(identity)
@@ -236,8 +236,8 @@ class _StoppedDirectory:
         """Return the shared instance for ``directory``, or ``None`` if no connection to it can stay open."""
         if directory is None or not files.CAN_REMOVE_OPEN:
             return None
-        from mesh.state.disk.read_only import ReadOnlyDatabase
-        from mesh.state.disk.sqlite import FILE
+        from gossamer.mesh.state.disk.read_only import ReadOnlyDatabase
+        from gossamer.mesh.state.disk.sqlite import FILE
 
         identity = file_identity(directory / FILE)
         return None if identity is None else _STOPPED.setdefault(identity, cls(ReadOnlyDatabase(directory)))
@@ -263,7 +263,7 @@ def on_storage_opened(storage: Storage) -> None:
     stopped = _StoppedDirectory.find(directory)
     if stopped is None:
         return
-    from mesh.state.disk.sqlite import SqliteStorage
+    from gossamer.mesh.state.disk.sqlite import SqliteStorage
 
     assert isinstance(storage, SqliteStorage)
     stopped.database.directory = storage.directory  # it may have been renamed

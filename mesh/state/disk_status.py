@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 
-from mesh.protocol.effects import Announce
-from mesh.state.base.services import Services
-from mesh.transport.base import SECOND, Timer
+from gossamer.mesh.protocol.effects import Announce
+from gossamer.mesh.state.base.services import Services
+from gossamer.transport.base import SECOND, Timer
 
 PERIOD_NS = 5 * SECOND  # guess: a shorter fault is not worth moving spaces, and each change goes to all members
 

@@ -18,21 +18,21 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar, runtime_checkable
 
-from mesh.base.errors import Closed
-from mesh.base.waits import wait_until
-from mesh.state.base.services import Services
-from mesh.state.detached import Detachment
-from mesh.state.disk.index_files import has_mirrors, remove_mirrors
-from mesh.state.disk.temporary_copies import remove_stale_copies
-from mesh.state.disk.volume import directory_of
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.state.members.decisions import SPACE as DECISIONS
-from mesh.state.receipts import Receipts
-from mesh.state.replica.compaction import base
-from mesh.state.replica.repair import forced_compaction
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, StorageFault, Thread
-from mesh.transport.offload import offloaded
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.detached import Detachment
+from gossamer.mesh.state.disk.index_files import has_mirrors, remove_mirrors
+from gossamer.mesh.state.disk.temporary_copies import remove_stale_copies
+from gossamer.mesh.state.disk.volume import directory_of
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.state.members.decisions import SPACE as DECISIONS
+from gossamer.mesh.state.receipts import Receipts
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.repair import forced_compaction
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, StorageFault, Thread
+from gossamer.transport.offload import offloaded
 
 POLL_S = 0.02
 RETRY_S = 0.5

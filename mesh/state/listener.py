@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
 
-from crdt import Event
-from crdt.core.value import check_key
-from mesh.base.errors import AccessDenied, Closed, SpaceDropped
-from mesh.base.own_loop import running_task
-from mesh.state.replica.replica import Replica
-from mesh.state.replica.watch import Watch
-from mesh.transport.identity import Origin
+from gossamer.crdt import Event
+from gossamer.crdt.core.value import check_key
+from gossamer.mesh.base.errors import AccessDenied, Closed, SpaceDropped
+from gossamer.mesh.base.own_loop import running_task
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.replica.watch import Watch
+from gossamer.transport.identity import Origin
 
 Path = tuple[str | int, ...]
 _ABSENT = object()

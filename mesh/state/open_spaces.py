@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from typing import TypeAlias
 
-from mesh.base.callbacks import log as logger
-from mesh.base.dangers import Danger
-from mesh.base.errors import (
+from gossamer.mesh.base.callbacks import log as logger
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.errors import (
     Closed,
     MeshError,
     NotConfirmed,
@@ -18,24 +18,24 @@ from mesh.base.errors import (
     TooManySpaces,
     read_only_clone,
 )
-from mesh.base.messages import REPLICAS_MAX
-from mesh.protocol.effects import TRANSIENT
-from mesh.protocol.generations import read_stream
-from mesh.protocol.joining import RECORD_S, UNREACHED
-from mesh.state.base.services import Services
-from mesh.state.base.unfinished_fetches import store_ready, was_ready
-from mesh.state.holders.directory import may_be_partial
-from mesh.state.holders.holders import STAY_NS, Holders
-from mesh.state.members.confirm import Confirmations
-from mesh.state.members.damage import Damage
-from mesh.state.members.decisions import SPACE as DECISIONS
-from mesh.state.members.decisions import Decisions
-from mesh.state.members.quorum import LEVELS, Quorum
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.replica import Replica
-from mesh.state.space import Space
-from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.frame import STREAM_BYTES_MAX
+from gossamer.mesh.base.messages import REPLICAS_MAX
+from gossamer.mesh.protocol.effects import TRANSIENT
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.protocol.joining import RECORD_S, UNREACHED
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.base.unfinished_fetches import store_ready, was_ready
+from gossamer.mesh.state.holders.directory import may_be_partial
+from gossamer.mesh.state.holders.holders import STAY_NS, Holders
+from gossamer.mesh.state.members.confirm import Confirmations
+from gossamer.mesh.state.members.damage import Damage
+from gossamer.mesh.state.members.decisions import SPACE as DECISIONS
+from gossamer.mesh.state.members.decisions import Decisions
+from gossamer.mesh.state.members.quorum import LEVELS, Quorum
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.space import Space
+from gossamer.transport.base import SECOND, StorageFault
+from gossamer.transport.frame import STREAM_BYTES_MAX
 
 BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
 FOREVER_S = 10 * 365 * 24 * 3600  # stands for "no timeout", so that every wait has a deadline

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from mesh.protocol.effects import Slot
-from mesh.protocol.generations import Generations
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.state.holders.holders import Holders
-from mesh.state.members.decisions import SPACE as DECISIONS
-from mesh.state.replica.held_logs import HeldLogs
-from mesh.state.replica.replica import Replica
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.generations import Generations
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.state.holders.holders import Holders
+from gossamer.mesh.state.members.decisions import SPACE as DECISIONS
+from gossamer.mesh.state.replica.held_logs import HeldLogs
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.identity import NodeId, Origin
 
 
 class LogPositions:

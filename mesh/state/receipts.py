@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from mesh.base.write_id import ReceiptExpired, WriteId
-from mesh.state.base import records
-from mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal, nothing
-from mesh.state.disk.other_records import Batch
-from mesh.transport.base import SECOND, Env, Records, StorageFault, Timer
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.base.write_id import ReceiptExpired, WriteId
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal, nothing
+from gossamer.mesh.state.disk.other_records import Batch
+from gossamer.transport.base import SECOND, Env, Records, StorageFault, Timer
+from gossamer.transport.upkeep import UpkeepCall
 
 PREFIX = b"receipt/"  # in ``records.HINTS``, before the slot. Earlier releases ignore these keys
 HORIZON = b"receipts-horizon"  # in ``records.HINTS``

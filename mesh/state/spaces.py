@@ -5,62 +5,62 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 
-from crdt.types.bounded import inherit
-from mesh.base.dangers import Danger
-from mesh.base.dispatch import Handled
-from mesh.base.errors import Closed, SpaceDropped
-from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage
-from mesh.protocol.effects import Ended, Held, Slot
-from mesh.protocol.facts import SpaceRemoved
-from mesh.protocol.generations import read_stream
-from mesh.protocol.reasons import DropReason
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.cutoffs import Cutoffs
-from mesh.state.detached import Detachment
-from mesh.state.disk.index_files import remove_old_indexes
-from mesh.state.disk.journal import nothing
-from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.other_records import Batch
-from mesh.state.disk.volume import directory_of
-from mesh.state.disk_status import DiskStatus
-from mesh.state.erasure import Erasure
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.state.holders.directory import Directory
-from mesh.state.holders.holders import Holders
-from mesh.state.holders.holding import Holding
-from mesh.state.intake.authorization import Authorization
-from mesh.state.intake.block_fetches import Fetches
-from mesh.state.intake.reception import Reception
-from mesh.state.intake.snapshot_transfers import SnapshotTransfers
-from mesh.state.members.backlogs import Backlogs
-from mesh.state.members.comparisons import Comparisons
-from mesh.state.members.confirm import Confirmations
-from mesh.state.members.damage import Damage
-from mesh.state.members.decisions import SPACE as DECISIONS
-from mesh.state.members.decisions import Decisions
-from mesh.state.members.quorum import PRESENT, Quorum
-from mesh.state.members.repairs import Repairs
-from mesh.state.members.reports import Reports
-from mesh.state.members.upkeep import Upkeep
-from mesh.state.members.writers import Writers
-from mesh.state.open_spaces import OpenSpaces
-from mesh.state.positions import LogPositions
-from mesh.state.receipts import Receipts
-from mesh.state.replica.compaction.shrinking import shrink
-from mesh.state.replica.held_logs import HeldLogs
-from mesh.state.replica.joining.joining import join
-from mesh.state.replica.logs import forks, revocation
-from mesh.state.replica.logs.retirement import retire
-from mesh.state.replica.model.owner import ReplicaOwner
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.repair import salvage
-from mesh.state.replica.replica import Replica
-from mesh.state.replica.writing.writer import closed
-from mesh.state.store import Store
-from mesh.transport.base import KeyRange, Put, StorageFault
-from mesh.transport.identity import NodeId, Origin
-from mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
+from gossamer.crdt.types.bounded import inherit
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.errors import Closed, SpaceDropped
+from gossamer.mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage
+from gossamer.mesh.protocol.effects import Ended, Held, Slot
+from gossamer.mesh.protocol.facts import SpaceRemoved
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.cutoffs import Cutoffs
+from gossamer.mesh.state.detached import Detachment
+from gossamer.mesh.state.disk.index_files import remove_old_indexes
+from gossamer.mesh.state.disk.journal import nothing
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.disk.other_records import Batch
+from gossamer.mesh.state.disk.volume import directory_of
+from gossamer.mesh.state.disk_status import DiskStatus
+from gossamer.mesh.state.erasure import Erasure
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.state.holders.directory import Directory
+from gossamer.mesh.state.holders.holders import Holders
+from gossamer.mesh.state.holders.holding import Holding
+from gossamer.mesh.state.intake.authorization import Authorization
+from gossamer.mesh.state.intake.block_fetches import Fetches
+from gossamer.mesh.state.intake.reception import Reception
+from gossamer.mesh.state.intake.snapshot_transfers import SnapshotTransfers
+from gossamer.mesh.state.members.backlogs import Backlogs
+from gossamer.mesh.state.members.comparisons import Comparisons
+from gossamer.mesh.state.members.confirm import Confirmations
+from gossamer.mesh.state.members.damage import Damage
+from gossamer.mesh.state.members.decisions import SPACE as DECISIONS
+from gossamer.mesh.state.members.decisions import Decisions
+from gossamer.mesh.state.members.quorum import PRESENT, Quorum
+from gossamer.mesh.state.members.repairs import Repairs
+from gossamer.mesh.state.members.reports import Reports
+from gossamer.mesh.state.members.upkeep import Upkeep
+from gossamer.mesh.state.members.writers import Writers
+from gossamer.mesh.state.open_spaces import OpenSpaces
+from gossamer.mesh.state.positions import LogPositions
+from gossamer.mesh.state.receipts import Receipts
+from gossamer.mesh.state.replica.compaction.shrinking import shrink
+from gossamer.mesh.state.replica.held_logs import HeldLogs
+from gossamer.mesh.state.replica.joining.joining import join
+from gossamer.mesh.state.replica.logs import forks, revocation
+from gossamer.mesh.state.replica.logs.retirement import retire
+from gossamer.mesh.state.replica.model.owner import ReplicaOwner
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.repair import salvage
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.replica.writing.writer import closed
+from gossamer.mesh.state.store import Store
+from gossamer.mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
+from gossamer.transport.base import KeyRange, Put, StorageFault
+from gossamer.transport.identity import NodeId, Origin
 
 INTERNAL = (DECISIONS, DIRECTORY)  # these do not count towards ``spaces_max``
 

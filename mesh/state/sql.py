@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, TypeVar
 
-from crdt.tables.sql_results import SqlResult, shaped_rows
-from mesh.base.errors import Closed, SpaceDropped
-from mesh.base.reader import Reader
-from mesh.base.state_config import TURN_NS_MAX
-from mesh.state.replica.replica import Replica
-from mesh.state.replica.statements import Request
-from mesh.transport.base import SECOND
+from gossamer.crdt.tables.sql_results import SqlResult, shaped_rows
+from gossamer.mesh.base.errors import Closed, SpaceDropped
+from gossamer.mesh.base.reader import Reader
+from gossamer.mesh.base.state_config import TURN_NS_MAX
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.replica.statements import Request
+from gossamer.transport.base import SECOND
 
 T = TypeVar("T")
 

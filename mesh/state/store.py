@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import msgspec
 
-from mesh.base.bodies import as_type, encode_stored
-from mesh.base.type_variables import Result
-from mesh.state.base import records
-from mesh.state.disk.volume import VolumeFull
-from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault, Thread
-from mesh.transport.codec import encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.frame import STREAM_BYTES_MAX
-from mesh.transport.offload import offloaded
+from gossamer.mesh.base.bodies import as_type, encode_stored
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.volume import VolumeFull
+from gossamer.transport.base import FRAME_BYTES_MAX, Storage, StorageFault, Thread
+from gossamer.transport.codec import encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.frame import STREAM_BYTES_MAX
+from gossamer.transport.offload import offloaded
 
 if TYPE_CHECKING:
-    from mesh.state.base.services import Services
+    from gossamer.mesh.state.base.services import Services
 
 KEY_BYTES_MAX = 512
 UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # size of the keys and values in one commit, since all other commits wait for it

@@ -12,21 +12,21 @@ from functools import partial
 from itertools import chain, count
 from typing import Any, Generic, NamedTuple, TypeVar
 
-import crdt
-from crdt import Event
-from crdt.core.paged import differing_keys
-from crdt.tables.change import PlainChange, Record, watched_change
-from crdt.tables.change import RecordChange as RecordChange
-from crdt.tables.flat import plain_record
-from crdt.tables.index import index_of
-from crdt.tables.model import Model
-from crdt.tables.reading import ABSENT, ids_in, maps_of
-from crdt.tables.trash import check_time
-from mesh.base.callbacks import log as logger
-from mesh.base.errors import AccessDenied
-from mesh.base.reader import Reader, Readers
-from mesh.state.replica.replica import Replica
-from mesh.transport.identity import Origin
+from gossamer import crdt
+from gossamer.crdt import Event
+from gossamer.crdt.core.paged import differing_keys
+from gossamer.crdt.tables.change import PlainChange, Record, watched_change
+from gossamer.crdt.tables.change import RecordChange as RecordChange
+from gossamer.crdt.tables.flat import plain_record
+from gossamer.crdt.tables.index import index_of
+from gossamer.crdt.tables.model import Model
+from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
+from gossamer.crdt.tables.trash import check_time
+from gossamer.mesh.base.callbacks import log as logger
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.base.reader import Reader, Readers
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.identity import Origin
 
 T = TypeVar("T")
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from mesh.base.node_names import NAME_BYTES_MAX
-from mesh.transport.identity import ED25519, KEY_BYTES, Identity, NodeId, Suite
-from mesh.trust.invite import Invite
-from mesh.trust.key_text import from_text, to_text
-from mesh.trust.notice import Notice
-from mesh.trust.statements import (
+from gossamer.mesh.base.node_names import NAME_BYTES_MAX
+from gossamer.mesh.trust.invite import Invite
+from gossamer.mesh.trust.key_text import from_text, to_text
+from gossamer.mesh.trust.notice import Notice
+from gossamer.mesh.trust.statements import (
     REPLICAS_MAX,
     Appointment,
     Charter,
@@ -22,7 +21,8 @@ from mesh.trust.statements import (
     Statement,
     sign,
 )
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import ED25519, KEY_BYTES, Identity, NodeId, Suite
 
 Entropy: TypeAlias = Callable[[int], bytes]
 

@@ -14,7 +14,7 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-from mesh.transport.identity import NodeId, Origin, fingerprint
+from gossamer.transport.identity import NodeId, Origin, fingerprint
 
 Position: TypeAlias = tuple[str, Origin, int]  # stream, log, and a sequence in it
 _Cutoff: TypeAlias = dict[bytes, dict[bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]]]

@@ -16,8 +16,11 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
-from mesh.transport.base import ignore
-from mesh.transport.errors import (
+from gossamer.mesh.trust.statements import HASH, ReplicaInvitation
+from gossamer.mesh.trust.trust import REPLICA_KEYS_MAX, Trust
+from gossamer.mesh.trust.witnesses import WITNESSES_MAX, chain_of, is_witnessed
+from gossamer.transport.base import ignore
+from gossamer.transport.errors import (
     BadCertificate,
     Declined,
     Expired,
@@ -28,11 +31,8 @@ from mesh.transport.errors import (
     Revoked,
     WrongSecret,
 )
-from mesh.transport.handshake import CREDENTIAL_BYTES_MAX
-from mesh.transport.identity import Identity, NodeId
-from mesh.trust.statements import HASH, ReplicaInvitation
-from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
-from mesh.trust.witnesses import WITNESSES_MAX, chain_of, is_witnessed
+from gossamer.transport.handshake import CREDENTIAL_BYTES_MAX
+from gossamer.transport.identity import Identity, NodeId
 
 REVOCATIONS_MAX = 32  # the most statements in ``Credential.revocations``; more would exceed its size limit
 

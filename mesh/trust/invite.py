@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.transport.identity import ED25519, Identity, Suite
-from mesh.trust.key_text import from_text, to_text
-from mesh.trust.statements import CONSENT, Acceptance, Invitation, ReplicaInvitation, parse, sign
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.key_text import from_text, to_text
+from gossamer.mesh.trust.statements import CONSENT, Acceptance, Invitation, ReplicaInvitation, parse, sign
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import ED25519, Identity, Suite
 
 PREFIX = "gossamer-invite-"
 

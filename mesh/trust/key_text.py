@@ -11,8 +11,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from mesh.transport.identity import KEY_BYTES, fingerprint
-from mesh.transport.mesh_keys import undo_code_page
+from gossamer.transport.identity import KEY_BYTES, fingerprint
+from gossamer.transport.mesh_keys import undo_code_page
 
 TEXT_CHARS_MAX = 8192
 _CHECK_BYTES = 4

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import msgspec
 
-from mesh.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, verify
-from mesh.trust.statements import HASH, KEY
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.statements import HASH, KEY
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, verify
 
 PURPOSE = b"notice"
 _BODY_AT = KEY_BYTES + SIGNATURE_BYTES

@@ -7,10 +7,10 @@ from collections.abc import Collection
 from functools import lru_cache
 from typing import NamedTuple
 
-from mesh.base.errors import ON_MESSAGE, AccessDenied
-from mesh.base.extensions import MANIFESTS
-from mesh.trust.statements import Access, Kind, Role, is_own_space
-from mesh.trust.trust import Invitee, Trust
+from gossamer.mesh.base.errors import ON_MESSAGE, AccessDenied
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.mesh.trust.statements import Access, Kind, Role, is_own_space
+from gossamer.mesh.trust.trust import Invitee, Trust
 
 # The mesh's own requests that a reader may send. All others need the role writer, or admin.
 OPEN_TO_READERS = frozenset({

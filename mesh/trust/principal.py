@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from mesh.trust.statements import Role
+from gossamer.mesh.trust.statements import Role
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,8 @@ As a namespace, ``None`` stands for all those that are not private.
 
 from __future__ import annotations
 
-from mesh.transport.identity import NodeId
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 
 def of_space(trust: Trust, title: str) -> str | None:

@@ -21,7 +21,7 @@ from typing import Annotated, Literal, TypeAlias, cast, get_args
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, Suite, fingerprint, verify
+from gossamer.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, Suite, fingerprint, verify
 
 Role: TypeAlias = Literal["reader", "writer", "admin"]
 Kind: TypeAlias = Literal["namespace", "space", "topic", "capability", "task"]

@@ -14,9 +14,8 @@ from typing import Any, assert_never, cast
 
 from msgspec import Struct
 
-from mesh.base.callbacks import Callbacks
-from mesh.transport.identity import ED25519, NodeId, Suite, fingerprint, verify
-from mesh.trust.statements import (
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.trust.statements import (
     CONSENT,
     REPLICAS_MAX,
     ROLES,
@@ -39,6 +38,7 @@ from mesh.trust.statements import (
     Witness,
     parse,
 )
+from gossamer.transport.identity import ED25519, NodeId, Suite, fingerprint, verify
 
 NEVER_MS = 1 << 46  # after every date in a statement
 USES_MAX = 8  # keys that are recorded for one invitation; the second is reported, and those beyond are not members

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import cast
 
-from mesh.transport.identity import NodeId
-from mesh.trust.statements import Witness, parse
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.statements import Witness, parse
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 WITNESSES_MAX = 12  # the longest chain, which fills half of a credential
 

@@ -18,8 +18,8 @@ from pathlib import Path
 from types import CodeType, FrameType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
-from sim.base.errors import SimError
-from sim.base.place import nearest_call
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.base.place import nearest_call
 
 VALUES_MAX = 12  # values that are shown with one statement
 LINES_MAX = 8  # lines that are shown of one statement
@@ -122,7 +122,9 @@ def _values_in(node: ast.AST, frame: FrameType) -> Iterator[tuple[str, str]]:
     if isinstance(node, ast.stmt):
         return
     value = _value_of(node, {**frame.f_globals, **frame.f_locals}) if isinstance(node, ast.expr) else _UNKNOWN
-    is_of_world = type(value).__module__.startswith("sim.")  # closing the world has changed these since the failure
+    is_of_world = type(value).__module__.startswith(
+        "gossamer.sim."
+    )  # closing the world has changed these since the failure
     if value is not _UNKNOWN and not (callable(value) or isinstance(value, ModuleType) or is_of_world):
         text = _repr.repr(value)
         if " at 0x" not in text:  # an address is of no use to the reader, and differs in each run

@@ -12,13 +12,17 @@ import ctypes
 from collections.abc import Iterable
 from types import FrameType
 
-# The packages whose suspended calls may be unwound at any time.
-_UNWOUND = ("mesh", "sim", "crdt", "asyncio", "concurrent", "queue", "threading")
+from gossamer.mesh.base.own_code import is_own_code
+
+# The suspended calls of these packages may be unwound at any time, like those of gossamer.
+_UNWOUND = ("asyncio", "concurrent", "queue", "threading")
 
 
 def may_unwind(frames: Iterable[FrameType]) -> bool:
     """Whether none of these calls belongs to an app or to its libraries."""
-    return all(str(frame.f_globals.get("__name__")).partition(".")[0] in _UNWOUND for frame in frames)
+    return all(
+        is_own_code(frame) or str(frame.f_globals.get("__name__")).partition(".")[0] in _UNWOUND for frame in frames
+    )
 
 
 def keep_forever(suspended: object) -> None:

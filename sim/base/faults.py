@@ -15,8 +15,8 @@ from random import Random
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from mesh.transport.base import SECOND
-from sim.base.seed import chance, exponential
+from gossamer.sim.base.seed import chance, exponential
+from gossamer.transport.base import SECOND
 
 
 class Verdict(NamedTuple):

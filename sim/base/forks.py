@@ -23,9 +23,9 @@ from contextlib import suppress
 from importlib.machinery import PathFinder
 from typing import IO, NoReturn, TypeVar
 
-from sim.base.errors import SimError
-from sim.base.interrupts import interrupt
-from sim.base.place import is_of_library
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.base.interrupts import interrupt
+from gossamer.sim.base.place import is_of_library
 
 T = TypeVar("T")
 Call = tuple[Callable[..., object], tuple[Hashable, ...]]

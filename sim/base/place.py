@@ -10,7 +10,7 @@ from collections.abc import Collection
 from pathlib import Path
 from types import FrameType
 
-from sim.base.errors import NotSimulated, SimError
+from gossamer.sim.base.errors import NotSimulated, SimError
 
 _HERE = Path(__file__).parents[1]  # the simulator
 _GOSSAMER = tuple(f"{_HERE.parent / package}{os.sep}" for package in ("sim", "mesh", "transport", "crdt"))
@@ -61,10 +61,6 @@ def is_shipped_scenario(file: str) -> bool:
 
 def is_of_simulator(file: str) -> bool:
     return file.startswith(f"{_HERE}{os.sep}") and not is_shipped_scenario(file)
-
-
-def is_of_gossamer(file: str) -> bool:
-    return file.startswith(_GOSSAMER)
 
 
 def line_of(error: BaseException) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, TypeVar
 
-from sim.base.occurrence import Owner
+from gossamer.sim.base.occurrence import Owner
 
 T = TypeVar("T")
 

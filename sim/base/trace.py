@@ -21,7 +21,7 @@ from pathlib import Path
 from types import FrameType
 from zlib import crc32
 
-from sim.base.place import is_shipped_scenario
+from gossamer.sim.base.place import is_shipped_scenario
 
 ORIGIN_FRAMES = 4  # stack frames in a line's origin, which shows the code that caused the event
 HASHED_LINES = 512  # the least number of lines that are hashed in one batch

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from sim.base.faults import Fault
-from sim.base.seed import chance
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.seed import chance
 
 if TYPE_CHECKING:
-    from sim.node import Disks, SimNode
-    from sim.world import World
+    from gossamer.sim.node import Disks, SimNode
+    from gossamer.sim.world import World
 
 FIRES = 0.25  # the chance of a crash each time an armed point is passed, as in FoundationDB
 

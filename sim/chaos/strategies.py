@@ -12,11 +12,11 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from mesh.transport.base import MILLISECOND
-from sim.base import shapes
-from sim.base.plan import Planned
-from sim.chaos.crash_points import POINTS
-from sim.chaos.draws import CLASSES, OF_CONNECTIONS, PERMANENT
+from gossamer.sim.base import shapes
+from gossamer.sim.base.plan import Planned
+from gossamer.sim.chaos.crash_points import POINTS
+from gossamer.sim.chaos.draws import CLASSES, OF_CONNECTIONS, PERMANENT
+from gossamer.transport.base import MILLISECOND
 
 Parameters = Callable[[list[str]], st.SearchStrategy[tuple[Any, ...]]]
 

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Evidence, Gone, LinkMessage, Past, UnknownKind
-from mesh.transport.base import MILLISECOND, Lane
-from mesh.transport.frame import is_signed_frame, seal
-from mesh.transport.identity import LOG_BYTES
-from sim.base.faults import Fault
-from sim.chaos.byzantine import every, links_of, swap, undo_all
+from gossamer.mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Evidence, Gone, LinkMessage, Past, UnknownKind
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.chaos.byzantine import every, links_of, swap, undo_all
+from gossamer.transport.base import MILLISECOND, Lane
+from gossamer.transport.frame import is_signed_frame, seal
+from gossamer.transport.identity import LOG_BYTES
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 OLDER_LACKS: tuple[type[LinkMessage], ...] = (ConfirmAsk, Durable, DurableAsk, Evidence, Gone, Past)
 UNKNOWN_KIND = 0x5A  # a tag that no link message has
@@ -129,7 +129,7 @@ def write_of_tomorrow(world: World, node: SimNode, stream: str) -> None:
 
 
 def _increment() -> bytes:
-    from crdt import Document
+    from gossamer.crdt import Document
 
     changes: list[Any] = []
     Document("x", on_change=changes.append).counter("after").increment()

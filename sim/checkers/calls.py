@@ -14,11 +14,11 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from mesh.base.errors import Busy, Expired, MeshError, NoHandler, NotReached, UnknownMember
+from gossamer.mesh.base.errors import Busy, Expired, MeshError, NoHandler, NotReached, UnknownMember
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 NOTHING_RAN = (NotReached, NoHandler, Busy, Expired, UnknownMember)
 MARK = "for nobody else to read"  # part of the payloads; a relay must never see it in plain text

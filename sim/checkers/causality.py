@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 Elements = frozenset[str]
 NOTHING: Elements = frozenset()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 SUMS_MAX = 4096  # beyond this number of possible sums, only their range is kept
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 QUANTILES = (0.5, 0.95, 0.99, 1.0)
 

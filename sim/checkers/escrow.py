@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from gossamer.sim.world import World
 
 
 class _Balance(NamedTuple):
@@ -26,7 +26,7 @@ class _Balance(NamedTuple):
 
 def _balances(node: Any, space: str, key: str) -> dict[str, _Balance]:
     """Return the rows of one node's copy of the counter, by actor."""
-    from crdt.types.bounded import BoundedStore
+    from gossamer.crdt.types.bounded import BoundedStore
 
     doc = node.space(space)._doc
     store = doc.find((key,), BoundedStore)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import MeshError
+from gossamer.mesh.base.errors import MeshError
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 SPACE = "bookings"
 

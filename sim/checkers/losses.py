@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 Covers = Callable[[str, int], bool]  # whether a set of operations includes the one with this actor and sequence number
 
@@ -57,7 +57,7 @@ class Losses:
                 del self.gone[element]
 
     def _on_boot(self, node: SimNode) -> None:
-        from mesh.protocol.facts import StateDamaged
+        from gossamer.mesh.protocol.facts import StateDamaged
 
         def on_fact(fact: object) -> None:
             if isinstance(fact, StateDamaged):
@@ -136,9 +136,9 @@ def _saved_by(node: SimNode, space: str) -> Covers:
 
 def _covers(stored: Iterable[tuple[str, bytes, bytes]], space: str) -> Covers:
     """Return the operations in these records of a disk, each given as table, key and content."""
-    from mesh.state.base import records
-    from mesh.state.replica.model.snapshot import Snapshot
-    from mesh.transport.frame import span_of
+    from gossamer.mesh.state.base import records
+    from gossamer.mesh.state.replica.model.snapshot import Snapshot
+    from gossamer.transport.frame import span_of
 
     spans: dict[str, list[tuple[int, int]]] = {}
     for table, key, raw in stored:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from mesh.transport.identity import NodeId
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
+    from gossamer.transport.identity import NodeId
 
 
 def _neighbours(node: SimNode) -> set[NodeId]:

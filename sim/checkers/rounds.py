@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sim.checkers.overlay import connected
-from sim.convergence import converged
+from gossamer.sim.checkers.overlay import connected
+from gossamer.sim.convergence import converged
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from gossamer.sim.world import World
 
 LINKS_WITHIN_S = 40.0  # a dial that failed is tried again within 30 s
 
@@ -21,7 +21,7 @@ def demand_rounds(world: World, rounds: int, links_within: float = LINKS_WITHIN_
 
     Raises ``NotReached``.
     """
-    from mesh.protocol.antientropy import AntiEntropyConfig
+    from gossamer.mesh.protocol.antientropy import AntiEntropyConfig
 
     round_s = AntiEntropyConfig().round_s
     world.run_until(connected, within=links_within)

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from gossamer.sim.world import World
 
 
 def check_floors(world: World, space: str = "main") -> None:

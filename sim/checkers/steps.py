@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from mesh.transport.bounded_dict import BoundedDict
-from sim.convergence import Diverged
+from gossamer.sim.convergence import Diverged
+from gossamer.transport.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 ONE_IN = 7
 THOROUGH_IN = 20

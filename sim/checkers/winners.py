@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 
 class Winners:

@@ -10,10 +10,10 @@ from contextlib import ExitStack, suppress
 from typing import Any
 from unittest.mock import patch
 
-from mesh.base.wire import encode
-from mesh.core.runtime import Runtime
-from sim.machine.storage import SimStorage
-from sim.world import World
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.sim.machine.storage import SimStorage
+from gossamer.sim.world import World
 
 _MARK = re.compile(rb"canary_([a-z]+)_([0-9]+)_")
 _DEFLATED = re.compile(rb"\x78[\x01\x5e\x9c\xda]")  # the first two bytes of a zlib stream

@@ -4,8 +4,8 @@
 requests to every node and applies Maelstrom's checks. As in Maelstrom, clients have no latency, which would tend to
 hide anomalies.
 
-``python -m sim.clients.maelstrom`` runs a node that speaks Maelstrom's protocol on standard input and output. Its links
-use loopback instead of Maelstrom's network, so Maelstrom's partitions do not affect them.
+``python -m gossamer.sim.clients.maelstrom`` runs a node that speaks Maelstrom's protocol on standard input and
+output. Its links use loopback instead of Maelstrom's network, so Maelstrom's partitions do not affect them.
 
 Source  jepsen-io/maelstrom, doc/protocol.md and doc/workloads.md.
 """
@@ -21,14 +21,14 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, Literal
 
-from sim.base.seed import exponential
-from sim.base.verdict import Violated
-from sim.checkers.counting import Tally
-from sim.checkers.delivery import Delivered, SetFull
+from gossamer.sim.base.seed import exponential
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.counting import Tally
+from gossamer.sim.checkers.delivery import Delivered, SetFull
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 Body = dict[str, Any]
 Workload = Literal["echo", "unique-ids", "broadcast", "g-set", "g-counter", "pn-counter"]
@@ -42,8 +42,8 @@ SPACE = "maelstrom"
 
 async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> Body:
     """Return the answer to one request. ``number`` must be unique among the requests since the node started."""
-    from crdt import CrdtError
-    from mesh.base.errors import MeshError
+    from gossamer.crdt import CrdtError
+    from gossamer.mesh.base.errors import MeshError
 
     kind = body.get("type")
     space = node.space(SPACE)
@@ -249,11 +249,11 @@ async def speak(
 
 
 async def main(arguments: Sequence[str]) -> int:
-    """Run ``python -m sim.clients.maelstrom WORKLOAD``. Nodes with the same parent process form one mesh."""
+    """Run ``python -m gossamer.sim.clients.maelstrom WORKLOAD``. Nodes with the same parent process form one mesh."""
     if len(arguments) != 1 or arguments[0] not in WORKLOADS:
-        print(f"usage: python -m sim.clients.maelstrom {'|'.join(WORKLOADS)}", file=sys.stderr)
+        print(f"usage: python -m gossamer.sim.clients.maelstrom {'|'.join(WORKLOADS)}", file=sys.stderr)
         return 2
-    from mesh import Node
+    from gossamer.mesh.node import Node
 
     def make_node(name: str, names: Sequence[str]) -> Any:
         return Node(name, mesh=f"maelstrom-{os.getppid()}")  # no secret: this machine's programs only

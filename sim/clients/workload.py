@@ -32,23 +32,23 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sim.base.seed import exponential
-from sim.base.verdict import Violated
-from sim.checkers.bounds import check_messages
-from sim.checkers.causality import Causality
-from sim.checkers.counting import Tally
-from sim.checkers.delivery import Delivered, SetFull
-from sim.checkers.escrow import check_rights
-from sim.checkers.losses import Losses
-from sim.checkers.stability import check_floors
-from sim.checkers.steps import Steps
-from sim.checkers.winners import Winners
-from sim.clients.operations import NAMES, OTHERS
-from sim.convergence import check_clocks, check_values
+from gossamer.sim.base.seed import exponential
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.bounds import check_messages
+from gossamer.sim.checkers.causality import Causality
+from gossamer.sim.checkers.counting import Tally
+from gossamer.sim.checkers.delivery import Delivered, SetFull
+from gossamer.sim.checkers.escrow import check_rights
+from gossamer.sim.checkers.losses import Losses
+from gossamer.sim.checkers.stability import check_floors
+from gossamer.sim.checkers.steps import Steps
+from gossamer.sim.checkers.winners import Winners
+from gossamer.sim.clients.operations import NAMES, OTHERS
+from gossamer.sim.convergence import check_clocks, check_values
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 WRITES_PER_S = 2.0  # per client
 WRITES_AT_A_TIME = 2
@@ -85,7 +85,7 @@ class _Unpacked(dict[bytes, str]):
     """A cache of decoded elements, by their encoding."""
 
     def __missing__(self, raw: bytes) -> str:
-        from crdt.core.value import unpack
+        from gossamer.crdt.core.value import unpack
 
         element = str(unpack(raw))
         self[raw] = element
@@ -165,7 +165,7 @@ class Workload:
 
     def _shown(self, node: SimNode) -> frozenset[str]:
         """Return the elements of ``all`` on ``node``. They are read again only if its clock has changed."""
-        from crdt.types.add_wins_set import SetStore
+        from gossamer.crdt.types.add_wins_set import SetStore
 
         doc = node.node.space("main")._doc
         key = (node.machine.epoch, doc.index, *doc._clock)
@@ -337,7 +337,7 @@ class Workload:
 
 def _refusals() -> tuple[type[Exception], ...]:
     """Return the errors that a client expects. Any other error fails the run."""
-    from crdt import BoundExceeded
-    from mesh.base.errors import BacklogFull, SpaceReadOnly
+    from gossamer.crdt import BoundExceeded
+    from gossamer.mesh.base.errors import BacklogFull, SpaceReadOnly
 
     return BoundExceeded, BacklogFull, SpaceReadOnly

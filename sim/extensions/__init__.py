@@ -5,7 +5,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from types import ModuleType
 
-from mesh.base.extensions import INSTALLED
+from gossamer.mesh.base.extensions import INSTALLED
 
 __all__ = ["modules_named"]
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any, NamedTuple
 
-from mesh.transport.base import SECOND
-from mesh.transport.upkeep import CURRENT, Upkeep, UpkeepCall
-from sim.base.occurrence import OWNER, Occurrence
-from sim.loop.calendar import CalendarEntry, is_live
-from sim.loop.loop import FOR_EVER, SimLoop
+from gossamer.sim.base.occurrence import OWNER, Occurrence
+from gossamer.sim.loop.calendar import CalendarEntry, is_live
+from gossamer.sim.loop.loop import FOR_EVER, SimLoop
+from gossamer.transport.base import SECOND
+from gossamer.transport.upkeep import CURRENT, Upkeep, UpkeepCall
 
 # An upkeep timer that is due within this time is short. That includes Raft's timers, a dial and a long poll.
 SHORT_NS = 5 * SECOND

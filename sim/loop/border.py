@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final, NoReturn, TypeVarTuple
 
-from sim.base.errors import NotSimulated
+from gossamer.sim.base.errors import NotSimulated
 
 _INSTEAD = "replace the code that needs it in the test"
 _ON_A_HOST = "call it in the program of a host of World(isolated=True)"

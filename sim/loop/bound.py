@@ -15,7 +15,7 @@ from contextlib import suppress
 from types import FunctionType, ModuleType
 from typing import Any
 
-from sim.base.place import is_of_library
+from gossamer.sim.base.place import is_of_library
 
 _IMMUTABLE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 

@@ -12,7 +12,7 @@ from heapq import heapify, heappop, heappush
 from itertools import chain
 from typing import TypeAlias
 
-from sim.base.occurrence import Occurrence
+from gossamer.sim.base.occurrence import Occurrence
 
 PAGE_BITS = 20  # a page covers 2**20 ns, about 1 ms
 

@@ -30,13 +30,13 @@ from heapq import heappop
 from random import Random
 from typing import Any, TypeVar, TypeVarTuple
 
-from sim.base.errors import Deadlock, Livelock, NotSimulated
-from sim.base.occurrence import OWNER, Occurrence, Owner
-from sim.base.seed import Source
-from sim.base.task import SimFuture, SimTask
-from sim.loop.border import IsolatedLoop
-from sim.loop.calendar import Calendar
-from sim.loop.task_list import TaskList
+from gossamer.sim.base.errors import Deadlock, Livelock, NotSimulated
+from gossamer.sim.base.occurrence import OWNER, Occurrence, Owner
+from gossamer.sim.base.seed import Source
+from gossamer.sim.base.task import SimFuture, SimTask
+from gossamer.sim.loop.border import IsolatedLoop
+from gossamer.sim.loop.calendar import Calendar
+from gossamer.sim.loop.task_list import TaskList
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

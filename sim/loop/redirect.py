@@ -16,7 +16,7 @@ from functools import cache
 from types import BuiltinFunctionType
 from typing import Any
 
-from sim.loop.bound import put
+from gossamer.sim.loop.bound import put
 
 _VARARGS_AND_KEYWORDS = 3  # METH_VARARGS | METH_KEYWORDS
 _Fields = ctypes.c_void_p * 5  # of PyCFunctionObject: m_ml, m_self, m_module, m_weakreflist, vectorcall

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import hashlib
 
-from mesh.transport.identity import ED25519, KEY_BYTES, SIGNATURE_BYTES
-from sim.base.seed import Seed
+from gossamer.sim.base.seed import Seed
+from gossamer.transport.identity import ED25519, KEY_BYTES, SIGNATURE_BYTES
 
 MEMO_MAX = 200_000  # cached signatures; a full cache is cleared
 

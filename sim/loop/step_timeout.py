@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.transport.system.cpu_timer import start_cpu_timer
-from sim.base.errors import NotSimulated
-from sim.base.forks import repeat_in_parent
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.base.forks import repeat_in_parent
+from gossamer.transport.system.cpu_timer import start_cpu_timer
 
 STEP_CPU_S = 5.0  # CPU seconds between two checks; a usual step takes a millisecond
 REPLAY_SPEEDUP = 10  # shrinking repeats a stuck run hundreds of times, so those runs are checked this much more often

@@ -14,10 +14,10 @@ from contextlib import suppress
 from types import CoroutineType
 from typing import Any
 
-from sim.base.dead_code import keep_forever, may_unwind
-from sim.base.occurrence import Owner
-from sim.base.task import SimTask
-from sim.loop.unhandled import Unhandled, could_be_handled
+from gossamer.sim.base.dead_code import keep_forever, may_unwind
+from gossamer.sim.base.occurrence import Owner
+from gossamer.sim.base.task import SimTask
+from gossamer.sim.loop.unhandled import Unhandled, could_be_handled
 
 SWEEP_MIN = 1024  # the list is swept when it has this many tasks, and twice as many as the last sweep left
 

@@ -7,9 +7,10 @@ import traceback
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from mesh.transport.tasks import awaiting_frames
-from sim.base.occurrence import Owner
-from sim.base.place import is_of_library
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.sim.base.occurrence import Owner
+from gossamer.sim.base.place import is_of_library
+from gossamer.transport.tasks import awaiting_frames
 
 KEPT_MAX = 1000  # different errors; the first one decides the verdict
 
@@ -73,7 +74,7 @@ def could_be_handled(
     if any(argument is task for handle in due for argument in getattr(handle, "_args", None) or ()):
         return True
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if all(frame.f_globals.get("__name__", "").startswith(("mesh.", "sim.", "asyncio.")) for frame in frames):
+    if all(is_own_code(frame) or frame.f_globals.get("__name__", "").startswith("asyncio.") for frame in frames):
         return True  # no code of the app took part
     # A correct program starts several requests and awaits them in turn. Faults make those fail inside a library.
     return is_of_library(frames[-1].f_code.co_filename) and any(_holds(other, task) for other in waiting)

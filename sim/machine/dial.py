@@ -7,12 +7,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from mesh.transport.base import SECOND, Conduit, DialFailed, DialFault
-from mesh.transport.upkeep import UpkeepCall
-from sim.base.occurrence import Occurrence
-from sim.machine.machine import ListeningPort, Machine, Process
-from sim.machine.network import HELD, Network
-from sim.machine.stream import SimConduit
+from gossamer.sim.base.occurrence import Occurrence
+from gossamer.sim.machine.machine import ListeningPort, Machine, Process
+from gossamer.sim.machine.network import HELD, Network
+from gossamer.sim.machine.stream import SimConduit
+from gossamer.transport.base import SECOND, Conduit, DialFailed, DialFault
+from gossamer.transport.upkeep import UpkeepCall
 
 SYN_AT_NS: Final = tuple(seconds * SECOND for seconds in (0, 1, 3, 7, 15, 31, 63))  # when a dial sends a SYN
 SYN_BYTES: Final = 60

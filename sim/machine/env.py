@@ -12,22 +12,22 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
-from mesh.base.waits import wait_until
-from mesh.transport.base import MILLISECOND, Discovery, Elsewhere, Thread, Usage
-from mesh.transport.identity import Suite
-from mesh.transport.spool import Spool, Spools
-from mesh.transport.tasks import cancel_and_wait, unobserved_context
-from mesh.transport.upkeep import CURRENT as UPKEEP
-from sim.base.errors import Gone
-from sim.base.occurrence import OWNER, Occurrence
-from sim.base.seed import exponential
-from sim.machine.dial import SimTransport
-from sim.machine.lan_multicast import SimLanMulticast
-from sim.machine.machine import Process
-from sim.machine.mdns import SimMdns
-from sim.machine.network import Network
-from sim.machine.sqlite_functions import simulate_functions
-from sim.machine.storage import Fate, SimStorage
+from gossamer.mesh.base.waits import wait_until
+from gossamer.sim.base.errors import Gone
+from gossamer.sim.base.occurrence import OWNER, Occurrence
+from gossamer.sim.base.seed import exponential
+from gossamer.sim.machine.dial import SimTransport
+from gossamer.sim.machine.lan_multicast import SimLanMulticast
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.mdns import SimMdns
+from gossamer.sim.machine.network import Network
+from gossamer.sim.machine.sqlite_functions import simulate_functions
+from gossamer.sim.machine.storage import Fate, SimStorage
+from gossamer.transport.base import MILLISECOND, Discovery, Elsewhere, Thread, Usage
+from gossamer.transport.identity import Suite
+from gossamer.transport.spool import Spool, Spools
+from gossamer.transport.tasks import cancel_and_wait, unobserved_context
+from gossamer.transport.upkeep import CURRENT as UPKEEP
 
 T = TypeVar("T")
 

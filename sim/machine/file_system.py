@@ -8,10 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
-from sim.loop.loop import SimLoop
-from sim.machine.folder import Folder, status_of
-from sim.machine.page_cache import FATES, PageCache
-from sim.machine.storage import Fate
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.folder import Folder, status_of
+from gossamer.sim.machine.page_cache import FATES, PageCache
+from gossamer.sim.machine.storage import Fate
 
 
 class FileSystem:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path, PurePath
 from tempfile import TemporaryDirectory
 
-from sim.base.place import is_of_library
+from gossamer.sim.base.place import is_of_library
 
 LINKS_MAX = 40  # followed in one path, as on Linux
 COPIED_BYTES_MAX = 1 << 20  # a larger file of the project is read in place until its first write

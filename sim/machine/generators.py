@@ -11,10 +11,11 @@ from random import Random
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
-from sim.base.place import is_of_library
-from sim.base.seed import Seed
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.base.seed import Seed
 
-_SPARED = {"hypothesis", "mesh", "sim", "crdt", *sys.stdlib_module_names}
+_SPARED = {"hypothesis", *sys.stdlib_module_names}
 
 _searched: set[str] = set()  # names of modules; a search of all of them is too slow to repeat for each world
 _found: dict[Random, None] = {}
@@ -46,7 +47,7 @@ class LibraryGenerators:
 
 def _generators_of(module: str) -> Iterator[Random]:
     names = getattr(sys.modules.get(module), "__dict__", {})
-    if module.partition(".")[0] in _SPARED or not is_of_library(str(names.get("__file__"))):
+    if is_own_code(module) or module.partition(".")[0] in _SPARED or not is_of_library(str(names.get("__file__"))):
         return
     # Types are compared exactly, because ``isinstance`` wakes lazy objects and proxies.
     values = [*names.values()]

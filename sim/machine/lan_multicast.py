@@ -10,14 +10,14 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from mesh.transport.base import Announcement, Hint, ignore
-from mesh.transport.discovery.lan_multicast import GATHER_NS
-from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, SendAnswer
-from mesh.transport.errors import Misuse
-from mesh.transport.upkeep import UpkeepCall
-from sim.base.occurrence import Occurrence
-from sim.machine.machine import Process
-from sim.machine.network import GroupMember, Network
+from gossamer.sim.base.occurrence import Occurrence
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.network import GroupMember, Network
+from gossamer.transport.base import Announcement, Hint, ignore
+from gossamer.transport.discovery.lan_multicast import GATHER_NS
+from gossamer.transport.discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, SendAnswer
+from gossamer.transport.errors import Misuse
+from gossamer.transport.upkeep import UpkeepCall
 
 
 class SimLanMulticast:

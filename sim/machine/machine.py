@@ -14,14 +14,14 @@ from random import Random
 from typing import Any, Protocol, TypeVarTuple
 from weakref import WeakKeyDictionary
 
-from mesh.base.simulated_process import SIMULATED
-from mesh.transport.base import Conduit
-from sim.base.occurrence import OWNER, Occurrence
-from sim.base.seed import Seed, Source
-from sim.loop.clock import Readings, WallClock
-from sim.loop.loop import SimLoop
-from sim.machine.file_system import FileSystem
-from sim.machine.storage import Disk
+from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.sim.base.occurrence import OWNER, Occurrence
+from gossamer.sim.base.seed import Seed, Source
+from gossamer.sim.loop.clock import Readings, WallClock
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.file_system import FileSystem
+from gossamer.sim.machine.storage import Disk
+from gossamer.transport.base import Conduit
 
 Ts = TypeVarTuple("Ts")
 

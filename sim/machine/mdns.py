@@ -12,14 +12,14 @@ from typing import Any
 
 import msgspec
 
-from mesh.transport.base import SECOND, Announcement, Hint
-from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
-from mesh.transport.errors import Misuse
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import UpkeepCall
-from sim.base.occurrence import Occurrence
-from sim.machine.machine import Process
-from sim.machine.network import Network
+from gossamer.sim.base.occurrence import Occurrence
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.network import Network
+from gossamer.transport.base import SECOND, Announcement, Hint
+from gossamer.transport.discovery.mdns_core import MdnsCore, MdnsMessage
+from gossamer.transport.errors import Misuse
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import UpkeepCall
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True, tag=0):

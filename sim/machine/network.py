@@ -15,11 +15,11 @@ from functools import partial
 from random import Random
 from typing import Any, Final, Protocol, TypeAlias
 
-from sim.base.faults import Bandwidth, Duplicates, Fault, Firewall, Partition, Rule
-from sim.base.seed import Seed, Source, chance, exponentials
-from sim.base.trace import Trace, mark
-from sim.loop.loop import SimLoop
-from sim.machine.machine import Machine, Process
+from gossamer.sim.base.faults import Bandwidth, Duplicates, Fault, Firewall, Partition, Rule
+from gossamer.sim.base.seed import Seed, Source, chance, exponentials
+from gossamer.sim.base.trace import Trace, mark
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.machine import Machine, Process
 
 LOOPBACK_NS: Final = 50_000
 DROPPED: Final = -1  # this and ``HELD`` are returned by ``Path.judge`` instead of a delay

@@ -20,9 +20,9 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from mesh.transport.base import SECOND
-from sim.machine.folder import Folder, is_below, status_of
-from sim.machine.storage import Fate
+from gossamer.sim.machine.folder import Folder, is_below, status_of
+from gossamer.sim.machine.storage import Fate
+from gossamer.transport.base import SECOND
 
 WRITE_BACK_NS = 60 * SECOND  # Linux begins after 30 s (``vm.dirty_expire_centisecs``)
 CHANGES_MAX = 256  # unsynced creations, renames and removals that can be undone; older ones count as stored

@@ -8,7 +8,7 @@ import time
 from functools import cache, partial
 from typing import Any
 
-from sim.loop.redirect import copy_of
+from gossamer.sim.loop.redirect import copy_of
 
 # For each function, the position of the argument that may be "now".
 _TIME_ARGUMENT = {"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "strftime": 1}

@@ -18,14 +18,14 @@ from random import Random
 
 import msgspec
 
-from mesh.messaging.calls.answers import ANSWERS
-from mesh.messaging.durable.message import INBOX
-from mesh.state import receipts
-from mesh.state.base.records import HINTS, STORE
-from mesh.state.disk.volume import DiskSpace, VolumeFull
-from mesh.state.disk.write_limits import SMALL_BYTES, growth_max
-from mesh.transport.base import KeyRange, Put, StorageFault, StorageInUse
-from sim.base.trace import mark
+from gossamer.mesh.messaging.calls.answers import ANSWERS
+from gossamer.mesh.messaging.durable.message import INBOX
+from gossamer.mesh.state import receipts
+from gossamer.mesh.state.base.records import HINTS, STORE
+from gossamer.mesh.state.disk.volume import DiskSpace, VolumeFull
+from gossamer.mesh.state.disk.write_limits import SMALL_BYTES, growth_max
+from gossamer.sim.base.trace import mark
+from gossamer.transport.base import KeyRange, Put, StorageFault, StorageInUse
 
 TINY_BYTES = 256
 

@@ -19,12 +19,12 @@ from zlib import adler32
 
 import msgspec
 
-from mesh.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, MILLISECOND, SECOND
-from sim.base.faults import Fault
-from sim.base.occurrence import Occurrence
-from sim.base.trace import mark
-from sim.machine.machine import Process
-from sim.machine.network import DROPPED, HELD, Path
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.occurrence import Occurrence
+from gossamer.sim.base.trace import mark
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.network import DROPPED, HELD, Path
+from gossamer.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, MILLISECOND, SECOND
 
 END_BYTES: Final = 40  # of a packet that only ends a stream
 WINDOW_BYTES: Final = 256 << 10  # the kernel's send buffer; data beyond it is the sender's backlog

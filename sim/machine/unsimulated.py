@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 from types import ModuleType
 
-from sim.base.place import is_of_library
+from gossamer.sim.base.place import is_of_library
 
 FILES = "files"
 _DRIVERS = ("psycopg", "psycopg2", "MySQLdb", "pyodbc", "duckdb")

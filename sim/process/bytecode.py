@@ -11,7 +11,7 @@ from collections.abc import Callable
 from importlib.util import source_hash
 from types import CodeType
 
-from sim.base.forks import repeat_in_parent
+from gossamer.sim.base.forks import repeat_in_parent
 
 FILES_MAX = 20_000  # further files are not cached; Django has about 900
 

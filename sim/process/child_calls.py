@@ -12,18 +12,18 @@ from asyncio import base_subprocess, unix_events
 from collections.abc import Sequence
 from typing import Any
 
-from sim.base.errors import NotSimulated
-from sim.machine.machine import Process
-from sim.process.children import Child, Family
-from sim.process.interpreter import parse_command
-from sim.process.pids import PIDS
-from sim.process.scheduler import Scheduler
-from sim.process.shutdown import disarm_at_end
-from sim.process.signals import Signals
-from sim.process.stand_ins import Function, isolated_stand_in
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import OpenFile
-from sim.sockets.real_files import RealFile, open_file_of, open_null
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.children import Child, Family
+from gossamer.sim.process.interpreter import parse_command
+from gossamer.sim.process.pids import PIDS
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.shutdown import disarm_at_end
+from gossamer.sim.process.signals import Signals
+from gossamer.sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import OpenFile
+from gossamer.sim.sockets.real_files import RealFile, open_file_of, open_null
 
 CHILDREN_MAX = 1000  # of one program at a time, with those whose status no parent has taken
 NEVER_STARTED = PIDS.stop  # the pid of a child whose program is missing; ``subprocess`` accepts that it has no status

@@ -15,9 +15,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple, TypeAlias
 
-from sim.base.place import is_of_library
-from sim.process.bytecode import code_of
-from sim.process.modules import AppModules
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.process.bytecode import code_of
+from gossamer.sim.process.modules import AppModules
 
 Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import traceback
 from collections.abc import Collection
 
-from sim.base.place import line_of
-from sim.process.signals import name_of
-from sim.process.stacks import package_of
+from gossamer.sim.base.place import line_of
+from gossamer.sim.process.signals import name_of
+from gossamer.sim.process.stacks import package_of
 
 ERROR_CHARS_MAX = 500
 

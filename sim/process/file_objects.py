@@ -11,10 +11,10 @@ import warnings
 from contextlib import suppress
 from typing import Any
 
-from sim.loop.redirect import copy_of
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import DescriptorTable, OpenFile
-from sim.sockets.real_files import RealFile
+from gossamer.sim.loop.redirect import copy_of
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import DescriptorTable, OpenFile
+from gossamer.sim.sockets.real_files import RealFile
 
 _close = copy_of(os.close)
 

@@ -20,16 +20,24 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-from sim.machine.ambient import REPLACEMENTS
-from sim.machine.folder import status_of
-from sim.machine.machine import Machine, Process
-from sim.machine.unsimulated import FILES
-from sim.process.open_files import Descriptor, OpenFiles, raw_of
-from sim.process.paths import Target, changing, files_with_disk, in_real_world, locate, touch, without_real_time
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, stand_in
-from sim.sockets.loop import descriptor_of
-from sim.sockets.real_files import avoid_collision
+from gossamer.sim.machine.ambient import REPLACEMENTS
+from gossamer.sim.machine.folder import status_of
+from gossamer.sim.machine.machine import Machine, Process
+from gossamer.sim.machine.unsimulated import FILES
+from gossamer.sim.process.open_files import Descriptor, OpenFiles, raw_of
+from gossamer.sim.process.paths import (
+    Target,
+    changing,
+    files_with_disk,
+    in_real_world,
+    locate,
+    touch,
+    without_real_time,
+)
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, stand_in
+from gossamer.sim.sockets.loop import descriptor_of
+from gossamer.sim.sockets.real_files import avoid_collision
 
 LOCK_POLL_S = 0.01
 LOCKING_TRIES = 10  # tries of ``msvcrt.locking``, a second apart

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from sim.base.errors import NotSimulated
-from sim.process.entry_point import run_script
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.process.entry_point import run_script
 
 _SWITCHES = "bBdEIOPqRsSuv"  # the options without a value
 _WITH_VALUE = "cmWX"

@@ -17,15 +17,22 @@ from multiprocessing import connection, resource_tracker, synchronize
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from sim.base.errors import NotSimulated
-from sim.process.file_objects import close_for_finalizer
-from sim.process.scheduler import Scheduler
-from sim.process.shutdown import disarm_at_end
-from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS, Function, is_isolated, isolated_stand_in, stand_in
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import Waitable
-from sim.sockets.kernel import Kernel
-from sim.sockets.real_files import avoid_collision
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.process.file_objects import close_for_finalizer
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.shutdown import disarm_at_end
+from gossamer.sim.process.stand_ins import (
+    ISOLATED_STAND_INS,
+    STAND_INS,
+    Function,
+    is_isolated,
+    isolated_stand_in,
+    stand_in,
+)
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import Waitable
+from gossamer.sim.sockets.kernel import Kernel
+from gossamer.sim.sockets.real_files import avoid_collision
 
 RECURSIVE_MUTEX: int = vars(synchronize)["RECURSIVE_MUTEX"]
 _REAL_SEMAPHORE: Any = _multiprocessing.SemLock

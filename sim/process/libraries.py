@@ -13,11 +13,11 @@ from functools import cache, partial
 from types import FunctionType
 from typing import Any
 
-from sim.process.foreign_loops import refuse_foreign_loops
-from sim.process.pids import adapt_psutil
-from sim.process.prometheus import watch_metrics
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, dispatching, isolated_stand_in, stand_in
+from gossamer.sim.process.foreign_loops import refuse_foreign_loops
+from gossamer.sim.process.pids import adapt_psutil
+from gossamer.sim.process.prometheus import watch_metrics
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, dispatching, isolated_stand_in, stand_in
 
 # These keep their steps, channels and callbacks in sets, whose order depends on hashes and memory addresses.
 _ITERATE_OVER_SETS = ("celery.bootsteps", "kombu.asynchronous.hub", "kombu.transport.redis")

@@ -14,11 +14,11 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
-from sim.base.errors import Deadlock
-from sim.base.place import is_of_library
-from sim.machine.machine import Process
-from sim.process.scheduler import Scheduler, SimThread
-from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS, Function, isolated_stand_in, stand_in
+from gossamer.sim.base.errors import Deadlock
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.scheduler import Scheduler, SimThread
+from gossamer.sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS, Function, isolated_stand_in, stand_in
 
 # In a world without simulated threads, a lock that is taken may be held by a real thread. So the caller first waits for
 # this number of real seconds.

@@ -11,9 +11,9 @@ import logging.config
 from logging import Logger
 from typing import Any
 
-from sim.process.modules import own_globals
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.modules import own_globals
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, isolated_stand_in
 
 
 def begin_logging() -> None:

@@ -17,10 +17,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from sim.process.modules import own_globals
-from sim.process.scheduler import Scheduler
-from sim.process.signals import Signals
-from sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.modules import own_globals
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.signals import Signals
+from gossamer.sim.process.stand_ins import Function, isolated_stand_in
 
 # A finalizer that runs after its world looks for its number among the test's, and must not find one.
 FIRST_FINALIZER = 1 << 40

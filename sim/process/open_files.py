@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, ref
 
-from sim.machine.machine import Process
+from gossamer.sim.machine.machine import Process
 
 LEFT_OPEN_MAX = 100  # real files of ended processes; older ones are closed
 

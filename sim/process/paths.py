@@ -20,16 +20,16 @@ from functools import partial
 from types import BuiltinFunctionType
 from typing import Any, NamedTuple, Self, cast
 
-from sim.base.place import is_of_library
-from sim.machine.ambient import REPLACEMENTS
-from sim.machine.file_system import FileSystem
-from sim.machine.machine import Process
-from sim.machine.unsimulated import is_data
-from sim.process.bytecode import code_of
-from sim.process.open_files import OpenFiles
-from sim.process.pids import real_proc_path
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, stand_in
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.machine.ambient import REPLACEMENTS
+from gossamer.sim.machine.file_system import FileSystem
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.unsimulated import is_data
+from gossamer.sim.process.bytecode import code_of
+from gossamer.sim.process.open_files import OpenFiles
+from gossamer.sim.process.pids import real_proc_path
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, stand_in
 
 # These functions act on a symbolic link itself, and not on its target.
 _NEVER_FOLLOW = ("lstat", "readlink", "lchown", "lchmod", "mkfifo", "_path_islink", "_path_lexists")

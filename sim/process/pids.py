@@ -8,9 +8,9 @@ import re
 from functools import cache
 from typing import Any
 
-from sim.machine.machine import Process
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, dispatching, isolated_stand_in
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, dispatching, isolated_stand_in
 
 # No real process has such an id, since Linux stops at 2**22. So one that reaches a real system call harms nothing.
 PIDS = range(5_000_000, 10_000_000)

@@ -21,10 +21,10 @@ from random import Random
 from types import CodeType, FrameType
 from typing import Any
 
-from sim.base.faults import Fault
-from sim.base.place import is_of_library
-from sim.process.scheduler import Hook, Scheduler, SimThread
-from sim.process.stand_ins import Function, stand_in
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.process.scheduler import Hook, Scheduler, SimThread
+from gossamer.sim.process.stand_ins import Function, stand_in
 
 # Each seed picks one of these as the chance of a switch at a call. The hook slows all calls, so many seeds go without.
 CHANCES = (0.0, 0.0, 0.0, 0.05, 0.2, 0.5)
@@ -33,7 +33,7 @@ SWITCHES_MAX = 20
 CALLS_MAX = 10_000
 # No thread is switched below these. How often they run depends on hashes, log handlers and earlier imports.
 _IMPLICIT_METHODS = frozenset({"__del__", "__eq__", "__hash__", "__repr__", "__str__"})
-_ATOMIC_MODULES = frozenset({"logging", "importlib._bootstrap", "sim.process.sqlite"})
+_ATOMIC_MODULES = frozenset({"logging", "importlib._bootstrap", "gossamer.sim.process.sqlite"})
 _DEBUGGER_CALLS = frozenset({"breakpoint", "set_trace"})  # the debugger stops in whatever runs next
 
 

@@ -15,8 +15,8 @@ from functools import cache
 from types import FrameType
 from typing import Any
 
-from sim.process import scheduler as scheduling
-from sim.process.scheduler import Scheduler, is_debugged, line_outside_simulator, real_wait_error
+from gossamer.sim.process import scheduler as scheduling
+from gossamer.sim.process.scheduler import Scheduler, is_debugged, line_outside_simulator, real_wait_error
 
 CHECKS = 4  # during the time that one turn may take
 _CLOCK_MONOTONIC = 1

@@ -9,11 +9,11 @@ import time
 from importlib.util import find_spec
 from typing import Any
 
-from sim.process.files import LOCK_POLL_S
-from sim.process.open_files import OpenFiles, RecordLock
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, stand_in
-from sim.sockets.loop import descriptor_of
+from gossamer.sim.process.files import LOCK_POLL_S
+from gossamer.sim.process.open_files import OpenFiles, RecordLock
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, stand_in
+from gossamer.sim.sockets.loop import descriptor_of
 
 
 def _overlaps(one: RecordLock, other: RecordLock) -> bool:

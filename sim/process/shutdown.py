@@ -6,13 +6,13 @@ import threading
 from collections.abc import Callable, Mapping
 from weakref import WeakKeyDictionary
 
-from sim.machine.machine import Process
-from sim.process.modules import close_log_handlers
-from sim.process.open_files import OpenFiles
-from sim.process.scheduler import Scheduler
-from sim.process.signals import Signals, run_finalizers
-from sim.process.stand_ins import Function, isolated_stand_in
-from sim.process.threads import join_all
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.modules import close_log_handlers
+from gossamer.sim.process.open_files import OpenFiles
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.signals import Signals, run_finalizers
+from gossamer.sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.threads import join_all
 
 
 def stop_library_threads(process: Process) -> None:

@@ -18,14 +18,14 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import unquote, urlsplit
 from weakref import WeakSet
 
-from sim.machine.ambient import REPLACEMENTS
-from sim.machine.machine import Process
-from sim.machine.sqlite_functions import simulate_functions
-from sim.process.files import wait_for_disk
-from sim.process.open_files import close_later
-from sim.process.paths import locate, note_use, warn_if_shared
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, stand_in
+from gossamer.sim.machine.ambient import REPLACEMENTS
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.sqlite_functions import simulate_functions
+from gossamer.sim.process.files import wait_for_disk
+from gossamer.sim.process.open_files import close_later
+from gossamer.sim.process.paths import locate, note_use, warn_if_shared
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, stand_in
 
 FIRST_PAUSE_S = 0.001  # between two tries, as in SQLite's busy handler
 PAUSE_S_MAX = 0.1

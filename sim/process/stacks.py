@@ -13,10 +13,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 
-from mesh.core.diagnosis import counted
-from sim.base.place import is_of_gossamer, is_of_library, is_of_simulator
-from sim.machine.machine import Process
-from sim.process.scheduler import MainThread, Scheduler
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.base.place import is_of_library, is_of_simulator
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.scheduler import MainThread, Scheduler
 
 STACKS_MAX = 20  # different ones of a process
 APP_CALLS_MAX = 3  # of one stack, the innermost calls in the app
@@ -121,4 +122,4 @@ def _is_of_app(frame: FrameType) -> bool:
 
 def _is_runtime(frame: FrameType) -> bool:
     """Whether the call is asyncio's or gossamer's. A stack of only such calls is background work, as of a node."""
-    return package_of(frame) == "asyncio" or is_of_gossamer(frame.f_code.co_filename)
+    return package_of(frame) == "asyncio" or is_own_code(frame)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from sim.process.scheduler import Scheduler
+from gossamer.sim.process.scheduler import Scheduler
 
 Function = Callable[..., Any]
 F = TypeVar("F", bound=Function)

@@ -9,19 +9,19 @@ from concurrent.futures import process as executors
 from multiprocessing import context, heap, pool, popen_forkserver, popen_spawn_posix, process, spawn, util
 from typing import Any
 
-from sim.base.errors import NotSimulated
-from sim.loop.border import NO_FORK
-from sim.machine.ambient import REPLACEMENTS
-from sim.process.children import Child
-from sim.process.descriptors import real_number
-from sim.process.modules import OWN_DEFAULTS, own_globals
-from sim.process.multiprocessing_state import separate_state
-from sim.process.pids import PIDS
-from sim.process.scheduler import Scheduler
-from sim.process.shutdown import disarm_at_end
-from sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
-from sim.process.threads import number_future
-from sim.sockets.real_files import open_null
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.loop.border import NO_FORK
+from gossamer.sim.machine.ambient import REPLACEMENTS
+from gossamer.sim.process.children import Child
+from gossamer.sim.process.descriptors import real_number
+from gossamer.sim.process.modules import OWN_DEFAULTS, own_globals
+from gossamer.sim.process.multiprocessing_state import separate_state
+from gossamer.sim.process.pids import PIDS
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.shutdown import disarm_at_end
+from gossamer.sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
+from gossamer.sim.process.threads import number_future
+from gossamer.sim.sockets.real_files import open_null
 
 WORKERS = 4  # of a pool without a size; Python's default depends on the cores of the real machine
 _WARNING = "not simulated: fork. Children start as with 'spawn', and see no change that their parent made to a global"

@@ -8,13 +8,13 @@ import subprocess
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from sim.base.errors import NotSimulated
-from sim.loop.border import NO_SUBPROCESS, IsolatedLoop
-from sim.machine.machine import Process
-from sim.process.children import Family
-from sim.process.multiprocessing_state import separate_state
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, is_isolated, stand_in
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.loop.border import NO_SUBPROCESS, IsolatedLoop
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.children import Family
+from gossamer.sim.process.multiprocessing_state import separate_state
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, is_isolated, stand_in
 
 _UNIX_LOOP: Any = asyncio.SelectorEventLoop
 

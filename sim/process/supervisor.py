@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from sim.base.errors import SimError
-from sim.loop.unhandled import parts_of
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.loop.unhandled import parts_of
 
 FIRST_PAUSE_S = 0.1  # it doubles with each short run in a row
 PAUSE_S_MAX = 10.0

@@ -12,10 +12,10 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
 
-from mesh.core.function_threads import KilledOnCancel
-from sim.process.scheduler import MainThread, OsThread, Scheduler
-from sim.process.stand_ins import STAND_INS, Function, is_isolated, isolated_stand_in, stand_in
-from sim.process.unwinding import WorldEnded
+from gossamer.mesh.core.function_threads import KilledOnCancel
+from gossamer.sim.process.scheduler import MainThread, OsThread, Scheduler
+from gossamer.sim.process.stand_ins import STAND_INS, Function, is_isolated, isolated_stand_in, stand_in
+from gossamer.sim.process.unwinding import WorldEnded
 
 T = TypeVar("T")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Sequence
 
-from sim.base.occurrence import Owner
-from sim.loop.task_list import never_awaited
-from sim.machine.ambient import LOGGED_MAX, Ambient, Logged, log_entry
-from sim.machine.machine import Process
-from sim.process.scheduler import Scheduler
-from sim.process.supervisor import is_verdict
+from gossamer.sim.base.occurrence import Owner
+from gossamer.sim.loop.task_list import never_awaited
+from gossamer.sim.machine.ambient import LOGGED_MAX, Ambient, Logged, log_entry
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.supervisor import is_verdict
 
 
 class Tolerance:

@@ -16,9 +16,9 @@ from typing import Any
 
 from greenlet import getcurrent, greenlet
 
-from sim.base.dead_code import keep_forever
-from sim.base.occurrence import OWNER
-from sim.base.task import SimTask
+from gossamer.sim.base.dead_code import keep_forever
+from gossamer.sim.base.occurrence import OWNER
+from gossamer.sim.base.task import SimTask
 
 WAITS_MAX = 100  # per task or thread, each of which raises ``WorldEnded``
 STEPS_MAX = 500_000  # lines and calls, against a loop that neither waits nor fails

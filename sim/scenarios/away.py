@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sim.checkers.messages import DurableMessages
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.checkers.messages import DurableMessages
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 AWAY_S = 1800.0
 MESSAGES = 200

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 
-from mesh.state.base import records
-from sim.checkers.bounds import quiet
-from sim.clients.workload import Workload
-from sim.convergence import converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.state.base import records
+from gossamer.sim.checkers.bounds import quiet
+from gossamer.sim.clients.workload import Workload
+from gossamer.sim.convergence import converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 
 @scenario(nodes=4, seeds=range(10))

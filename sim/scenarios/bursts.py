@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from sim.base.verdict import Violated
-from sim.checkers.bounds import check_quiet
-from sim.convergence import check_values, converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.bounds import check_quiet
+from gossamer.sim.convergence import check_values, converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 NODES = 38  # more than 32 also while some are away
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections import Counter
 
-from mesh.protocol.facts import LogForked
-from mesh.transport.base import SECOND
-from sim.base.verdict import Violated
-from sim.chaos.byzantine import corrupt
-from sim.checkers.messages import TopicReader
-from sim.convergence import Converged, converged
-from sim.loop.clock import EPOCH
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.protocol.facts import LogForked
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.chaos.byzantine import corrupt
+from gossamer.sim.checkers.messages import TopicReader
+from gossamer.sim.convergence import Converged, converged
+from gossamer.sim.loop.clock import EPOCH
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
+from gossamer.transport.base import SECOND
 
 HOUR_NS = 3600 * SECOND
 

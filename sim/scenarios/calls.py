@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from sim.checkers.calls import CallChecker
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.checkers.calls import CallChecker
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 ROUNDS = 3
 ANSWERED_WITHIN_S = 60.0

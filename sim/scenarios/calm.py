@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from sim.clients.workload import Workload
-from sim.convergence import converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.clients.workload import Workload
+from gossamer.sim.convergence import converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 LATENCY_S = 0.05
 STABLE_WITHIN_S = 0.6  # measured: a median of at most 0.14, and a maximum of 0.35

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from sim.chaos.draws import CORE, draw_plan
-from sim.chaos.nemesis import Nemesis
-from sim.checkers.bounds import quiet
-from sim.checkers.rounds import demand_rounds
-from sim.clients.workload import WRITES_PER_S, Workload
-from sim.convergence import converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.chaos.draws import CORE, draw_plan
+from gossamer.sim.chaos.nemesis import Nemesis
+from gossamer.sim.checkers.bounds import quiet
+from gossamer.sim.checkers.rounds import demand_rounds
+from gossamer.sim.clients.workload import WRITES_PER_S, Workload
+from gossamer.sim.convergence import converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 WARM_UP_S = 2.0
 FAULTS_S = 25.0

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from sim.chaos.crash_points import POINTS, arm
-from sim.checkers.bounds import quiet
-from sim.clients.workload import Workload
-from sim.convergence import check_values, converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.chaos.crash_points import POINTS, arm
+from gossamer.sim.checkers.bounds import quiet
+from gossamer.sim.clients.workload import Workload
+from gossamer.sim.convergence import check_values, converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 ROUNDS = 12
 

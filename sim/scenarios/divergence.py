@@ -5,15 +5,15 @@ from __future__ import annotations
 from contextlib import ExitStack
 from random import Random
 
-from crdt import Counter
-from mesh.protocol.facts import StateDiverged, StateRepaired
-from sim.chaos.byzantine import corrupt
-from sim.convergence import everybody_sees_everybody
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.retired import TENDING, hear
-from sim.scenarios.rights import agree, invited
-from sim.world import World
+from gossamer.crdt import Counter
+from gossamer.mesh.protocol.facts import StateDiverged, StateRepaired
+from gossamer.sim.chaos.byzantine import corrupt
+from gossamer.sim.convergence import everybody_sees_everybody
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.retired import TENDING, hear
+from gossamer.sim.scenarios.rights import agree, invited
+from gossamer.sim.world import World
 
 COLLECTIONS_MAX = 40  # a collection that a restart interrupts is repeated after 8
 

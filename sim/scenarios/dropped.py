@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.base.errors import MeshError
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.protocol.generations import read_stream
-from mesh.state.base import records
-from mesh.state.spaces import Spaces
-from sim.base.verdict import Violated
-from sim.convergence import Converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.convergence import Converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 SPACE = "jobs"
 ROUNDS = 5

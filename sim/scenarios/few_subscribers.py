@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from itertools import count
 
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from sim.checkers.messages import Undelivered
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.sim.checkers.messages import Undelivered
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 SMALL = NodeConfig(messaging=MessagingConfig(window_bytes=1 << 20))  # so that a burst in a partition drops messages
 

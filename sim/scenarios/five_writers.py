@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from crdt import Cursor
-from sim.convergence import check_clocks, check_values, converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.crdt import Cursor
+from gossamer.sim.convergence import check_clocks, check_values, converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 LETTERS = 24  # per writer, typed one at a time
 CHORES = ["milk", "bread", "salt", "tea", "soap"]

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from mesh.base.errors import MeshError
-from sim.convergence import converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.sim.convergence import converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 
 @scenario(nodes=3, seeds=range(10))

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from sim.base.verdict import Violated
-from sim.checkers.bounds import check_quiet
-from sim.checkers.overlay import connected
-from sim.convergence import check_values, converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.bounds import check_quiet
+from gossamer.sim.checkers.overlay import connected
+from gossamer.sim.convergence import check_values, converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 NODES = 100
 WRITERS = 20

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from sim.chaos.crash_points import MESSAGE_POINTS, arm
-from sim.checkers.keys import Bookings
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.chaos.crash_points import MESSAGE_POINTS, arm
+from gossamer.sim.checkers.keys import Bookings
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 ROUNDS = 6
 SETTLE_WITHIN_S = 180.0

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from mesh.base.errors import Closed
-from sim.checkers.messages import DurableMessages
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import Closed
+from gossamer.sim.checkers.messages import DurableMessages
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 ROUNDS = 6
 SETTLE_WITHIN_S = 180.0

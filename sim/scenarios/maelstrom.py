@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from sim.chaos.draws import draw_plan
-from sim.chaos.nemesis import Nemesis
-from sim.clients.maelstrom import SPACE, Clients, Workload
-from sim.convergence import Converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.chaos.draws import draw_plan
+from gossamer.sim.chaos.nemesis import Nemesis
+from gossamer.sim.clients.maelstrom import SPACE, Clients, Workload
+from gossamer.sim.convergence import Converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 FAULTS_S = 10.0
 CLASSES = ("partition", "one_way", "clog", "loss", "latency", "crash", "kill", "pause")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sim.convergence import converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.convergence import converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 MULTICAST_WITHIN_S = 2.0
 MDNS_WITHIN_S = 5.0

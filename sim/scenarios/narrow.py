@@ -8,14 +8,15 @@ from contextlib import aclosing
 from random import Random
 from typing import Any
 
-from mesh import NodeConfig, Request
-from mesh.base.errors import MeshError
-from mesh.transport.config import DialerConfig
-from mesh.transport.lanes import LanesConfig
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.lanes import LanesConfig
 
 LANES = LanesConfig(window_bytes=1 << 20, outbound_bytes_max=1 << 20)  # the minimum, so that lanes are always full
 CALLERS = 6  # per node

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.protocol.hyparview import HyParViewConfig
-from mesh.protocol.stack import StackConfig
-from sim.checkers.overlay import connected
-from sim.checkers.stability import check_floors
-from sim.convergence import converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.hyparview import HyParViewConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.sim.checkers.overlay import connected
+from gossamer.sim.checkers.stability import check_floors
+from gossamer.sim.convergence import converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 COMPACTING = NodeConfig(state=StateConfig(fold_frames=40, fold_bytes=1 << 20, durable_every_s=0.5))
 FEW_LINKS = HyParViewConfig(full_members_max=4, active_min=3, active_max=4, links_max=5)

@@ -6,17 +6,17 @@ import asyncio
 from contextlib import suppress
 from itertools import count
 
-from mesh.base.errors import Closed, NotConfirmed, NotHandedOver, SpaceNotReady
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.protocol.stack import StackConfig
-from mesh.state.base import records
-from sim.base.verdict import Violated
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.no_link import FEW_LINKS
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import Closed, NotConfirmed, NotHandedOver, SpaceNotReady
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.mesh.state.base import records
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.no_link import FEW_LINKS
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 SPACE = "orders"
 REPLICAS = 2

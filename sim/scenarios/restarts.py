@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from mesh.base.errors import NotConfirmed
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from sim.base.verdict import Violated
-from sim.checkers.bounds import check_quiet
-from sim.checkers.overlay import connected
-from sim.checkers.stability import check_floors
-from sim.convergence import check_values, converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import NotConfirmed
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.bounds import check_quiet
+from gossamer.sim.checkers.overlay import connected
+from gossamer.sim.checkers.stability import check_floors
+from gossamer.sim.convergence import check_values, converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 COMPACTING = NodeConfig(state=StateConfig(fold_frames=8, fold_bytes=2048, durable_every_s=0.5))
 

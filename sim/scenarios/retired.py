@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.protocol.facts import Fact, LogRenewed, WritesLost, WritesRefused
-from sim.convergence import check_clocks, converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.facts import Fact, LogRenewed, WritesLost, WritesRefused
+from gossamer.sim.convergence import check_clocks, converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 Kind = TypeVar("Kind", bound=Fact)
 

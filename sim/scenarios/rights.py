@@ -7,14 +7,14 @@ from contextlib import ExitStack, suppress
 from random import Random
 from typing import Any
 
-from mesh.base.errors import AccessDenied
-from mesh.trust.statements import Grant, Role, Statement, Withdrawal, parse
-from sim.chaos.byzantine import corrupt
-from sim.convergence import Converged, everybody_sees_everybody
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.retired import TENDING
-from sim.world import World
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.trust.statements import Grant, Role, Statement, Withdrawal, parse
+from gossamer.sim.chaos.byzantine import corrupt
+from gossamer.sim.convergence import Converged, everybody_sees_everybody
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.retired import TENDING
+from gossamer.sim.world import World
 
 YEAR_S = 365 * 86_400.0
 

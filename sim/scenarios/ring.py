@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.base.errors import MeshError
-from mesh.base.messages import Send
-from mesh.core.config import NodeConfig
-from mesh.transport.codec import encode_value
-from mesh.transport.config import DialerConfig
-from mesh.transport.lanes import LanesConfig
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.messages import Send
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
+from gossamer.transport.codec import encode_value
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.lanes import LanesConfig
 
 BODY_BYTES = 120_000
 FLOOD_S = 10.0

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from sim.base.verdict import Violated
-from sim.checkers.bounds import quiet
-from sim.clients.workload import Workload
-from sim.convergence import Converged, check_values, converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.retired import TENDING
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.bounds import quiet
+from gossamer.sim.clients.workload import Workload
+from gossamer.sim.convergence import Converged, check_values, converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.retired import TENDING
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 COMPACTING = NodeConfig(state=StateConfig(fold_frames=8, fold_bytes=2048, durable_every_s=0.5, join_inline_bytes=0))
 CRASHED_MEANWHILE = 0.5  # the chance of a crash during a node's first start with a new secret

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from sim.checkers.rounds import demand_rounds
-from sim.convergence import check_clocks, converged
-from sim.convergence import everybody_sees_everybody as everybody_sees_everybody
-from sim.scenario import scenario
-from sim.world import World
+from gossamer.sim.checkers.rounds import demand_rounds
+from gossamer.sim.convergence import check_clocks, converged
+from gossamer.sim.convergence import everybody_sees_everybody as everybody_sees_everybody
+from gossamer.sim.scenario import scenario
+from gossamer.sim.world import World
 
 
 @scenario(nodes=5, seeds=range(20))

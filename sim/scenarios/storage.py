@@ -7,18 +7,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.core.scrub import ScrubExtension
-from mesh.state.base import records
-from mesh.state.disk.volume import DiskSpace
-from mesh.transport.base import SECOND, StorageFault
-from sim.convergence import converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.scrub import ScrubExtension
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.volume import DiskSpace
+from gossamer.sim.convergence import converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
+from gossamer.transport.base import SECOND, StorageFault
 
 RECORDS = 600  # enough for a table in blocks
 RECORD_BYTES = 1800

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sim.convergence import check_clocks, converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.sim.convergence import check_clocks, converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 
 @scenario(nodes=6, seeds=range(10))

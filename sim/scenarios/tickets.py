@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from crdt import BoundExceeded
-from sim.base.verdict import Violated
-from sim.checkers.escrow import check_rights
-from sim.checkers.rounds import demand_rounds
-from sim.convergence import check_values
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.crdt import BoundExceeded
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.escrow import check_rights
+from gossamer.sim.checkers.rounds import demand_rounds
+from gossamer.sim.convergence import check_values
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 TICKETS = 60
 ROUNDS = 40

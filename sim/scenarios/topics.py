@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from sim.base.faults import Fault
-from sim.checkers.messages import TopicReader, Undelivered
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.checkers.messages import TopicReader, Undelivered
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 FAULTS_S = 40.0
 SETTLE_WITHIN_S = 60.0

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from mesh.base.errors import MeshError
-from mesh.core.config import NodeConfig
-from mesh.transport.base import FRAME_BYTES_MAX
-from mesh.transport.config import DialerConfig
-from mesh.transport.lanes import LanesConfig
-from sim.base.verdict import Violated
-from sim.checkers.bounds import check_quiet
-from sim.checkers.winners import Winners
-from sim.convergence import check_values, converged
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.bounds import check_quiet
+from gossamer.sim.checkers.winners import Winners
+from gossamer.sim.convergence import check_values, converged
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
+from gossamer.transport.base import FRAME_BYTES_MAX
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.lanes import LanesConfig
 
 DETOUR_WITHIN_S = 0.4  # a graft waits three round trips; without it repair would take half a second and more
 NARROW = NodeConfig(

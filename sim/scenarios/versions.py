@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from functools import partial
 
-from mesh.protocol.facts import Fact, SpaceStalled
-from sim.base.verdict import Violated
-from sim.chaos.versions import FIELD_OF_TOMORROW, newer, older, write_of_tomorrow
-from sim.checkers.overlay import connected
-from sim.convergence import check_values, converged
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.protocol.facts import Fact, SpaceStalled
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.chaos.versions import FIELD_OF_TOMORROW, newer, older, write_of_tomorrow
+from gossamer.sim.checkers.overlay import connected
+from gossamer.sim.convergence import check_values, converged
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 NOT_KNOWN_HERE = "unknown_kind"
 NOT_KNOWN_THERE = "unknown_to_peer"

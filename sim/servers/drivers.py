@@ -13,11 +13,11 @@ from functools import cache, wraps
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from sim.loop.bound import put
-from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, dispatching
-from sim.servers import libpq
-from sim.servers.services import ServerServices
+from gossamer.sim.loop.bound import put
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, dispatching
+from gossamer.sim.servers import libpq
+from gossamer.sim.servers.services import ServerServices
 
 # The functions of ``psycopg.waiting`` that may poll in C, and their equivalents in Python. Older versions lack some.
 _WAITS_IN_PYTHON = {"wait": "wait_selector", "wait_connect": "wait_connect_gen", "_ready": "_ready_poll"}

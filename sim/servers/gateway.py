@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
-from mesh.transport.base import MILLISECOND
-from sim.machine.machine import Process
-from sim.servers.lockstep import BUFFER_BYTES_MAX, Lockstep, Session
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.servers.lockstep import BUFFER_BYTES_MAX, Lockstep, Session
+from gossamer.transport.base import MILLISECOND
 
 # Redis has a timer ten times a second, which would make an idle day take minutes. So the timers of background processes
 # may be late by a share of the time since the last request.

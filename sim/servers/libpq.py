@@ -20,16 +20,16 @@ from ctypes import c_char_p, c_int, c_long, c_size_t, c_ssize_t, c_void_p
 from functools import cache, partial
 from typing import Any, NoReturn
 
-from sim.base.errors import SimError
-from sim.process.scheduler import Scheduler
-from sim.servers.linker import import_slots, libc, loaded_libraries
-from sim.servers.scratch import compiled
-from sim.sockets.connection import Connection, os_error
-from sim.sockets.descriptors import FIRST_DESCRIPTOR, Descriptor
-from sim.sockets.names import Address
-from sim.sockets.polling import Poll
-from sim.sockets.segments import Placeholder, Segmenter
-from sim.sockets.tcp import SEND_BYTES_MAX, TcpSocket
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.servers.linker import import_slots, libc, loaded_libraries
+from gossamer.sim.servers.scratch import compiled
+from gossamer.sim.sockets.connection import Connection, os_error
+from gossamer.sim.sockets.descriptors import FIRST_DESCRIPTOR, Descriptor
+from gossamer.sim.sockets.names import Address
+from gossamer.sim.sockets.polling import Poll
+from gossamer.sim.sockets.segments import Placeholder, Segmenter
+from gossamer.sim.sockets.tcp import SEND_BYTES_MAX, TcpSocket
 
 Hook = Callable[..., int | None]  # returns None to leave the call to the real function
 

@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from sim.base.errors import SimError
+from gossamer.sim.base.errors import SimError
 
 _ELF_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
 _HEADER = struct.Struct("<40xQ12xH")  # fields of Elf64_Ehdr: e_shoff, e_shnum

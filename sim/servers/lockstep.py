@@ -22,8 +22,8 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from sim.base.errors import SimError
-from sim.servers.scratch import Scratch
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.servers.scratch import Scratch
 
 STEP_WITHIN_S = 120  # real seconds
 KILL_WITHIN_S = 30

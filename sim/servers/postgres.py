@@ -15,13 +15,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from sim.base.errors import SimError
-from sim.base.forks import run_forked
-from sim.servers import pgwire
-from sim.servers.gateway import Gateway
-from sim.servers.scratch import Scratch, cached, unprivileged
-from sim.servers.server import Exchange, Server
-from sim.servers.services import ServerServices
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.base.forks import run_forked
+from gossamer.sim.servers import pgwire
+from gossamer.sim.servers.gateway import Gateway
+from gossamer.sim.servers.scratch import Scratch, cached, unprivileged
+from gossamer.sim.servers.server import Exchange, Server
+from gossamer.sim.servers.services import ServerServices
 
 DEBIAN_FOLDER = Path("/usr/lib/postgresql")
 SUPERUSER = "postgres"  # also the name of the first database
@@ -88,7 +88,7 @@ class Postgres(Server):
         return self._ask(partial(_run, self._user, database or self._database, sql))
 
     def _prepare(self, world: ServerServices, host: str) -> Scratch:
-        from sim.servers.drivers import simulate_drivers  # late: it needs Linux
+        from gossamer.sim.servers.drivers import simulate_drivers  # late: it needs Linux
 
         self._programs = find_programs()
         template = cached(f"postgres-{zlib.crc32(bytes(self._programs))}", _create_template, self._programs)

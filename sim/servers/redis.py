@@ -9,11 +9,11 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from sim.base.errors import SimError
-from sim.servers import resp
-from sim.servers.scratch import Scratch
-from sim.servers.server import Exchange, Server
-from sim.servers.services import ServerServices
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.servers import resp
+from gossamer.sim.servers.scratch import Scratch
+from gossamer.sim.servers.server import Exchange, Server
+from gossamer.sim.servers.services import ServerServices
 
 _DEFAULTS = {
     "save": "",

@@ -19,7 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from sim.base.errors import SimError
+from gossamer.sim.base.errors import SimError
 
 BASE_BYTES_MAX = 60  # the path of a Unix socket has at most 107
 COMMAND_WITHIN_S = 300

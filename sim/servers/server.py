@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
-from sim.base.errors import SimError
-from sim.process.entry_point import Main
-from sim.servers.gateway import Client, Gateway
-from sim.servers.lockstep import Lockstep
-from sim.servers.scratch import Scratch, compiled
-from sim.servers.services import ServerServices
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.process.entry_point import Main
+from gossamer.sim.servers.gateway import Client, Gateway
+from gossamer.sim.servers.lockstep import Lockstep
+from gossamer.sim.servers.scratch import Scratch, compiled
+from gossamer.sim.servers.services import ServerServices
 
 T = TypeVar("T")
 Exchange = Callable[[bytes], bytes]  # sends a request, and returns all that the server answers without time passing

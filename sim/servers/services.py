@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import Any, Protocol
 
-from sim.loop.loop import SimLoop
-from sim.machine.ambient import Ambient
-from sim.process.scheduler import Scheduler
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.ambient import Ambient
+from gossamer.sim.process.scheduler import Scheduler
 
 
 class ServerServices(Protocol):

@@ -9,7 +9,7 @@ import ssl
 import time
 from typing import Any, Final
 
-from sim.loop.loop import SimLoop
+from gossamer.sim.loop.loop import SimLoop
 
 NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
 NOT_YET_VALID: Final = (9, "certificate is not yet valid")  # OpenSSL's codes and messages

@@ -11,11 +11,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from mesh.transport.base import SECOND
-from sim.base.occurrence import Occurrence
-from sim.machine.network import Path
-from sim.machine.stream import RESET, TIMED_OUT, WINDOW_BYTES, SimConduit
-from sim.sockets.segments import Placeholder, Segmenter
+from gossamer.sim.base.occurrence import Occurrence
+from gossamer.sim.machine.network import Path
+from gossamer.sim.machine.stream import RESET, TIMED_OUT, WINDOW_BYTES, SimConduit
+from gossamer.sim.sockets.segments import Placeholder, Segmenter
+from gossamer.transport.base import SECOND
 
 GIVE_UP_NS: Final = 924 * SECOND  # Linux with tcp_retries2 = 15
 MERGE_NS: Final = 300_000  # how late a reader may wake up, so that it reads several packets at once

@@ -11,8 +11,8 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Protocol
 
-from sim.sockets.connection import os_error
-from sim.sockets.watcher import Watcher
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.watcher import Watcher
 
 FIRST_DESCRIPTOR: Final = 1 << 30  # above all real ones, so a system call that gets one fails
 

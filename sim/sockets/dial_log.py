@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from sim.machine.machine import Machine
+from gossamer.sim.machine.machine import Machine
 
 ADDRESSES_MAX = 10_000  # further ones are not recorded
 WARNINGS_MAX = 20

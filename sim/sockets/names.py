@@ -6,9 +6,9 @@ import ipaddress
 import socket
 from typing import Any, Final, NamedTuple
 
-from sim.machine.machine import Machine
-from sim.machine.network import Network
-from sim.sockets.dial_log import DialLog
+from gossamer.sim.machine.machine import Machine
+from gossamer.sim.machine.network import Network
+from gossamer.sim.sockets.dial_log import DialLog
 
 ANY: Final = "0.0.0.0"
 LOOPBACK: Final = "127.0.0.1"

@@ -8,8 +8,8 @@ import socket
 import struct
 from typing import Any, Final
 
-from sim.machine.stream import WINDOW_BYTES
-from sim.sockets.connection import os_error
+from gossamer.sim.machine.stream import WINDOW_BYTES
+from gossamer.sim.sockets.connection import os_error
 
 Key = tuple[int, int]  # a level and an option
 

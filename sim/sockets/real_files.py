@@ -9,10 +9,10 @@ import stat
 from collections.abc import Callable
 from typing import Any, Final
 
-from sim.loop.redirect import copy_of
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import IN, OUT, DescriptorTable, OpenFile
-from sim.sockets.kernel import Kernel
+from gossamer.sim.loop.redirect import copy_of
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import IN, OUT, DescriptorTable, OpenFile
+from gossamer.sim.sockets.kernel import Kernel
 
 ATOMIC_BYTES: Final = getattr(select, "PIPE_BUF", 512)  # a pipe that polls as writable takes this without blocking
 REAL_POLL_S: Final = 0.01  # between two polls of a descriptor that C code may change

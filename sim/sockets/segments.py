@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from sim.base.seed import Source
+from gossamer.sim.base.seed import Source
 
 SEGMENT_BYTES_MAX: Final = 32 << 10  # kernels join packets up to about this size
 # Now and then a packet is split at a random byte, which exposes a program that expects one read for each write.

@@ -16,11 +16,11 @@ import weakref
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import Descriptor, DescriptorTable
-from sim.sockets.kernel import Control, Message, SimSocket
-from sim.sockets.options import INTEGER, LENGTH_MAX
-from sim.sockets.real_files import RealFile, open_file_of
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import Descriptor, DescriptorTable
+from gossamer.sim.sockets.kernel import Control, Message, SimSocket
+from gossamer.sim.sockets.options import INTEGER, LENGTH_MAX
+from gossamer.sim.sockets.real_files import RealFile, open_file_of
 
 RIGHTS: Final = (socket.SOL_SOCKET, getattr(socket, "SCM_RIGHTS", 1))
 RIGHTS_MAX: Final = 253  # descriptors in one message: Linux' SCM_MAX_FD

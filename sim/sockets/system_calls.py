@@ -13,16 +13,16 @@ import stat
 from collections.abc import Callable
 from typing import Any, Final
 
-from sim.base.errors import NotSimulated
-from sim.sockets import certificates, polling, tls
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import Descriptor
-from sim.sockets.kernel import SimSocket
-from sim.sockets.loop import KernelLoop
-from sim.sockets.socket_objects import SocketState
-from sim.sockets.tcp import TcpSocket
-from sim.sockets.udp import UdpSocket
-from sim.sockets.unix import AF_UNIX, UnixSocket
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.sockets import certificates, polling, tls
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import Descriptor
+from gossamer.sim.sockets.kernel import SimSocket
+from gossamer.sim.sockets.loop import KernelLoop
+from gossamer.sim.sockets.socket_objects import SocketState
+from gossamer.sim.sockets.tcp import TcpSocket
+from gossamer.sim.sockets.udp import UdpSocket
+from gossamer.sim.sockets.unix import AF_UNIX, UnixSocket
 
 NONBLOCK: Final[int] = getattr(socket, "SOCK_NONBLOCK", 0)
 TYPE_FLAGS: Final[int] = NONBLOCK | getattr(socket, "SOCK_CLOEXEC", 0)

@@ -10,13 +10,13 @@ from collections import deque
 from functools import partial
 from typing import Any, Final
 
-from mesh.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
-from sim.machine.dial import Dial, split
-from sim.machine.machine import ListeningPort
-from sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
-from sim.sockets.connection import GIVE_UP_NS, Connection, Probing, os_error
-from sim.sockets.kernel import MSG_DONTWAIT, MSG_PEEK, Kernel, StreamSocket
-from sim.sockets.names import ANY, LOOPBACK, Address, is_loopback
+from gossamer.sim.machine.dial import Dial, split
+from gossamer.sim.machine.machine import ListeningPort
+from gossamer.sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
+from gossamer.sim.sockets.connection import GIVE_UP_NS, Connection, Probing, os_error
+from gossamer.sim.sockets.kernel import MSG_DONTWAIT, MSG_PEEK, Kernel, StreamSocket
+from gossamer.sim.sockets.names import ANY, LOOPBACK, Address, is_loopback
+from gossamer.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
 
 CONNECT_NS: Final = 127 * SECOND  # Linux with tcp_syn_retries = 6
 BACKLOG_MAX: Final = 4096  # Linux' somaxconn

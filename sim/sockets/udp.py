@@ -9,12 +9,12 @@ from collections import deque
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from sim.base.errors import NotSimulated
-from sim.machine.machine import Machine
-from sim.sockets.connection import os_error
-from sim.sockets.kernel import MSG_PEEK, Control, Kernel, Message, SimSocket
-from sim.sockets.names import ALIASES, ANY, Address, in_family
-from sim.sockets.options import INTEGER
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.machine.machine import Machine
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.kernel import MSG_PEEK, Control, Kernel, Message, SimSocket
+from gossamer.sim.sockets.names import ALIASES, ANY, Address, in_family
+from gossamer.sim.sockets.options import INTEGER
 
 DATAGRAM_BYTES_MAX: Final = 65_507
 QUEUED_MAX: Final = 256  # about as many small datagrams as Linux' default buffer takes; later ones are dropped

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from sim.sockets.connection import os_error
-from sim.sockets.descriptors import HANG_UP, Descriptor, OpenFile
-from sim.sockets.kernel import MSG_DONTWAIT, Control, Kernel, Message, StreamSocket
+from gossamer.sim.sockets.connection import os_error
+from gossamer.sim.sockets.descriptors import HANG_UP, Descriptor, OpenFile
+from gossamer.sim.sockets.kernel import MSG_DONTWAIT, Control, Kernel, Message, StreamSocket
 
 AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", 1)
 BUFFER_BYTES: Final = 212_992  # Linux' wmem_default

@@ -6,13 +6,13 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from sim.base.faults import Fault
-from sim.base.occurrence import Owner
-from sim.loop.loop import SimLoop
-from sim.machine.machine import Process
-from sim.tools.taps.output import describe_error
-from sim.tools.taps.timeline import TimelineEvent
-from sim.world import NodeFailed, World
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.occurrence import Owner
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.tools.taps.output import describe_error
+from gossamer.sim.tools.taps.timeline import TimelineEvent
+from gossamer.sim.world import NodeFailed, World
 
 FAILURES_MAX = 10_000  # later failures are not recorded
 ACTIONS = frozenset({"change", "task", "lock", "http", "log", "print", "operation", "socket", "sql", "file"})

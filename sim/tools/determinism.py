@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from sim.base.errors import NotSimulated, SimError
-from sim.scenario import find
+from gossamer.sim.base.errors import NotSimulated, SimError
+from gossamer.sim.scenario import find
 
 ENVIRONMENTS: tuple[dict[str, str], ...] = (
     {"PYTHONHASHSEED": "1", "PYTHONMALLOC": "pymalloc"},
@@ -26,7 +26,7 @@ ENVIRONMENTS: tuple[dict[str, str], ...] = (
 HASH_ADVICE = "if a library iterates over a set of strings, set PYTHONHASHSEED=0 for `gossamer sim` and pytest"
 TIMEOUT_S = 600.0
 CONTEXT_LINES = 3  # lines shown before the first difference
-PROGRAM = "import sys; from sim.tools.determinism import main; main(*sys.argv[1:])"
+PROGRAM = "import sys; from gossamer.sim.tools.determinism import main; main(*sys.argv[1:])"
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,9 +8,9 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, TypeVar
 
-from mesh.base import extensions
-from sim.scenario import import_folders
-from sim.tools.dask_executor import DaskExecutor
+from gossamer.mesh.base import extensions
+from gossamer.sim.scenario import import_folders
+from gossamer.sim.tools.dask_executor import DaskExecutor
 
 T = TypeVar("T")
 

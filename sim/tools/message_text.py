@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.base.messages import Note, Post, Receipt, Reply, Request, Send, StreamEnd, StreamItem, StreamOpen
-from mesh.base.wire import decode
-from mesh.protocol.effects import TRANSIENT
-from mesh.transport import frame
-from mesh.transport.base import Lane
-from mesh.transport.identity import NodeId
-from sim.tools.taps.writes import is_internal
+from gossamer.mesh.base.messages import Note, Post, Receipt, Reply, Request, Send, StreamEnd, StreamItem, StreamOpen
+from gossamer.mesh.base.wire import decode
+from gossamer.mesh.protocol.effects import TRANSIENT
+from gossamer.sim.tools.taps.writes import is_internal
+from gossamer.transport import frame
+from gossamer.transport.base import Lane
+from gossamer.transport.identity import NodeId
 
 PARTS_MAX = 8  # parts of a message that are listed; the others are only counted
 CHANGES_MAX = 1000  # changes of a frame that are looked up

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import click
 
-from mesh.cli.output.printer import say
-from sim.base.plan import Plan
-from sim.base.trace import json_of
-from sim.outcome import Outcome
-from sim.scenario import Scenario
-from sim.tools.record import Recorder
-from sim.tools.report import data_of, page
-from sim.tools.silence import silent_hosts
-from sim.tools.summary import Summary
+from gossamer.mesh.cli.output.printer import say
+from gossamer.sim.base.plan import Plan
+from gossamer.sim.base.trace import json_of
+from gossamer.sim.outcome import Outcome
+from gossamer.sim.scenario import Scenario
+from gossamer.sim.tools.record import Recorder
+from gossamer.sim.tools.report import data_of, page
+from gossamer.sim.tools.silence import silent_hosts
+from gossamer.sim.tools.summary import Summary
 
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
 TRY_STORM = "--storm for bugs that need several faults"

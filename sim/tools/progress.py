@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from mesh.base.escaping import escape_lines
-from mesh.cli.output.printer import say
+from gossamer.mesh.base.escaping import escape_lines
+from gossamer.mesh.cli.output.printer import say
 
 
 class Bar:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from _pytest.runner import runtestprotocol
 
-from sim.base.forks import CAN_FORK, run_forked
-from sim.scenario import SEED
-from sim.servers.scratch import share_cache
+from gossamer.sim.base.forks import CAN_FORK, run_forked
+from gossamer.sim.scenario import SEED
+from gossamer.sim.servers.scratch import share_cache
 
 
 def enable(config: pytest.Config) -> None:

@@ -11,29 +11,29 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from crdt import Document
-from mesh.core.runtime import Runtime
-from mesh.transport.base import MILLISECOND, SECOND
-from sim.base.faults import Fault
-from sim.base.trace import mark
-from sim.chaos.awaits import describe_waits
-from sim.extensions import modules_named
-from sim.host import Host
-from sim.machine.env import SimEnv
-from sim.machine.machine import Machine, Process
-from sim.machine.network import Network
-from sim.machine.stream import Flow
-from sim.tools.cause import Failures
-from sim.tools.message_text import Describer, MessageText
-from sim.tools.taps.output import tap_output
-from sim.tools.taps.storage import tap_storage
-from sim.tools.taps.timeline import Timeline, machine_of
-from sim.tools.taps.traffic import SocketTraffic, preview
-from sim.tools.taps.writes import Writes, is_internal
-from sim.trouble import Trouble
+from gossamer.crdt import Document
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.trace import mark
+from gossamer.sim.chaos.awaits import describe_waits
+from gossamer.sim.extensions import modules_named
+from gossamer.sim.host import Host
+from gossamer.sim.machine.env import SimEnv
+from gossamer.sim.machine.machine import Machine, Process
+from gossamer.sim.machine.network import Network
+from gossamer.sim.machine.stream import Flow
+from gossamer.sim.tools.cause import Failures
+from gossamer.sim.tools.message_text import Describer, MessageText
+from gossamer.sim.tools.taps.output import tap_output
+from gossamer.sim.tools.taps.storage import tap_storage
+from gossamer.sim.tools.taps.timeline import Timeline, machine_of
+from gossamer.sim.tools.taps.traffic import SocketTraffic, preview
+from gossamer.sim.tools.taps.writes import Writes, is_internal
+from gossamer.sim.trouble import Trouble
+from gossamer.transport.base import MILLISECOND, SECOND
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from gossamer.sim.world import World
 
 # Pairs of a simulated time and the interval between samples until then. Much happens at the start of a run.
 SAMPLE_INTERVALS_NS = (

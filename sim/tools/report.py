@@ -17,19 +17,19 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any
 
-from sim.base.assertions import describe_failure, failing_line
-from sim.base.faults import Fault
-from sim.base.shapes import RING_MIN
-from sim.chaos.draws import OF_CONNECTIONS
-from sim.loop.clock import EPOCH
-from sim.outcome import Outcome
-from sim.scenario import Scenario
-from sim.sockets.kernel import OUTSIDER
-from sim.tools.cause import Cause, cause_of, kept_faults, likely_cause
-from sim.tools.record import OF_A_PROCESS, Recorder
-from sim.tools.taps.timeline import EVENTS_MAX, TimelineEvent
-from sim.tools.taps.traffic import SocketMessage
-from sim.trouble import NEVER_FIRED
+from gossamer.sim.base.assertions import describe_failure, failing_line
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.shapes import RING_MIN
+from gossamer.sim.chaos.draws import OF_CONNECTIONS
+from gossamer.sim.loop.clock import EPOCH
+from gossamer.sim.outcome import Outcome
+from gossamer.sim.scenario import Scenario
+from gossamer.sim.sockets.kernel import OUTSIDER
+from gossamer.sim.tools.cause import Cause, cause_of, kept_faults, likely_cause
+from gossamer.sim.tools.record import OF_A_PROCESS, Recorder
+from gossamer.sim.tools.taps.timeline import EVENTS_MAX, TimelineEvent
+from gossamer.sim.tools.taps.traffic import SocketMessage
+from gossamer.sim.trouble import NEVER_FIRED
 
 TEMPLATE = Path(__file__).with_name("report.html")
 MESSAGES_MAX = 400_000  # the page shows how many were left out

@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
-from mesh.core.diagnosis import counted
-from sim.base.plan import Broke, Plan, Planned
-from sim.scenario import Scenario
-from sim.tools.silence import silent_hosts
+from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.base.plan import Broke, Plan, Planned
+from gossamer.sim.scenario import Scenario
+from gossamer.sim.tools.silence import silent_hosts
 
 T = TypeVar("T")
 

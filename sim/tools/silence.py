@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdo
 from functools import cache
 from typing import Any, TextIO
 
-from sim.base.occurrence import OWNER
-from sim.machine.machine import Process
+from gossamer.sim.base.occurrence import OWNER
+from gossamer.sim.machine.machine import Process
 
 
 def _is_host() -> bool:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from mesh.core.diagnosis import counted
-from sim.remarks import describe_effects
-from sim.sockets.dial_log import NEVER_REACHED
-from sim.tools.swarm import Result
+from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.remarks import describe_effects
+from gossamer.sim.sockets.dial_log import NEVER_REACHED
+from gossamer.sim.tools.swarm import Result
 
 
 class Summary:

@@ -11,14 +11,14 @@ from collections.abc import Generator, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from mesh.core.diagnosis import counted
-from sim.base.forks import ChildDied
-from sim.base.plan import Plan, Planned
-from sim.base.seed import Seed
-from sim.chaos.draws import SWEEP_WINDOWS
-from sim.scenario import Scenario
-from sim.tools.silence import silent_hosts
-from sim.tools.swarm import Result, changed, find_in_worker, result_of, without_result, worker_pool
+from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.base.forks import ChildDied
+from gossamer.sim.base.plan import Plan, Planned
+from gossamer.sim.base.seed import Seed
+from gossamer.sim.chaos.draws import SWEEP_WINDOWS
+from gossamer.sim.scenario import Scenario
+from gossamer.sim.tools.silence import silent_hosts
+from gossamer.sim.tools.swarm import Result, changed, find_in_worker, result_of, without_result, worker_pool
 
 PLACES_MAX = 500  # for each seed
 NO_PLACES = (

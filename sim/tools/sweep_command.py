@@ -8,13 +8,13 @@ from contextlib import closing
 from pathlib import Path
 from shlex import quote
 
-from sim.base.plan import Plan
-from sim.scenario import Scenario
-from sim.tools.output import TRY_STORM, Conclusion, file_stem, write_file
-from sim.tools.progress import Bar
-from sim.tools.summary import Summary
-from sim.tools.swarm import PROCESS_ENDED, changed
-from sim.tools.sweep import NO_PLACES, Sweep, Trial
+from gossamer.sim.base.plan import Plan
+from gossamer.sim.scenario import Scenario
+from gossamer.sim.tools.output import TRY_STORM, Conclusion, file_stem, write_file
+from gossamer.sim.tools.progress import Bar
+from gossamer.sim.tools.summary import Summary
+from gossamer.sim.tools.swarm import PROCESS_ENDED, changed
+from gossamer.sim.tools.sweep import NO_PLACES, Sweep, Trial
 
 
 def run_sweep(

@@ -22,7 +22,7 @@ from multiprocessing.connection import wait
 from multiprocessing.util import Finalize
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from sim.base.forks import CLEAN_UP_S, ChildDied, child_died
+from gossamer.sim.base.forks import CLEAN_UP_S, ChildDied, child_died
 
 Item = TypeVar("Item")
 Value = TypeVar("Value")

@@ -11,7 +11,7 @@ import pytest
 
 from bench.search.bugs import BUGS, Bug
 from gossamer.sim import Plan, Planned
-from sim.base.place import is_of_library
+from gossamer.sim.base.place import is_of_library
 
 SEEDS = range(8)  # they decide the programs' timers, and what a power failure loses
 

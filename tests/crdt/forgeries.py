@@ -6,11 +6,11 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from crdt import Counter, Document
-from crdt.core.causal import STORES, more_limits
-from crdt.sequence.edits import write_targets
-from crdt.sequence.nested import PurgeValues
-from sim.chaos.byzantine import FORGET, forge_purge
+from gossamer.crdt import Counter, Document
+from gossamer.crdt.core.causal import STORES, more_limits
+from gossamer.crdt.sequence.edits import write_targets
+from gossamer.crdt.sequence.nested import PurgeValues
+from gossamer.sim.chaos.byzantine import FORGET, forge_purge
 
 COMMUTING = [("text", 1), ("list", 1), ("objects", 1)]  # what is at the key, and how many actors forge purges
 ORDER_DEPENDENT = [("text", 2), ("moved objects", 2), ("counter", 1), ("bounded", 1)]

@@ -8,8 +8,8 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
-from crdt import Change, Document, HistoryCut, LogClosed, VectorClock
-from crdt.types.cursor import Cursor
+from gossamer.crdt import Change, Document, HistoryCut, LogClosed, VectorClock
+from gossamer.crdt.types.cursor import Cursor
 from tests import inside
 from tests.crdt.oracle import conflicts_of, layout, value_of
 from tests.document_actions import ACTORS, PATHS, Action, random_argument
@@ -202,7 +202,7 @@ class Network:
             self._require_cursors(doc, kind, path, layout(seen, kind, path))
 
     def _require_cursors(self, doc: Document, kind: str, path: tuple[Any, ...], elements: list[Any]) -> None:
-        from crdt import List, Text
+        from gossamer.crdt import List, Text
 
         handle = (List if kind == "list" else Text)(doc, path)
         store = doc.find(path, inside.store(handle))

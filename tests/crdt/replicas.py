@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdt import Document
+from gossamer.crdt import Document
 from tests.laws import require_same
 from tests.strategies import wire
 

@@ -24,7 +24,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from crdt import BoundExceeded, Change, Document, Map
+from gossamer.crdt import BoundExceeded, Change, Document, Map
 
 PAGE = Path(__file__).parents[2] / "docs/reference/value-types.md"
 TYPES = {  # by the title of their section

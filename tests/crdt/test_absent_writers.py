@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from crdt import Change, Document
+from gossamer.crdt import Change, Document
 from tests.crdt.replicas import apart, tell
 from tests.laws import require_sound
 

@@ -11,9 +11,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
-from crdt import CrdtError, Document, InvalidBytes, Map
-from crdt.core import array_parts as module
-from crdt.core.array_parts import decoder, runs, text_parts
+from gossamer.crdt import CrdtError, Document, InvalidBytes, Map
+from gossamer.crdt.core import array_parts as module
+from gossamer.crdt.core.array_parts import decoder, runs, text_parts
 from tests import inside
 from tests.laws import state
 from tests.strategies import histories
@@ -75,13 +75,13 @@ def all_is_large():
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(module, "WHOLE_BYTES_MAX", 0)
         patched.setattr(module, "PORTION_BYTES", 16)
-        patched.setattr("crdt.types.map.LARGE_BYTES", 24)
-        patched.setattr("crdt.types.map.COLUMNS_MIN", 0)
-        patched.setattr("crdt.types.set_elements.PORTION", 2)
-        patched.setattr("crdt.sequence.columns.RUNS_TOGETHER", 2)
-        patched.setattr("crdt.sequence.columns.SPAN_LONG", 2)
-        patched.setattr("crdt.sequence.columns.SORTED_TOGETHER", 2)
-        patched.setattr("crdt.sequence.author.BLOCK_MAX", 2)
+        patched.setattr("gossamer.crdt.types.map.LARGE_BYTES", 24)
+        patched.setattr("gossamer.crdt.types.map.COLUMNS_MIN", 0)
+        patched.setattr("gossamer.crdt.types.set_elements.PORTION", 2)
+        patched.setattr("gossamer.crdt.sequence.columns.RUNS_TOGETHER", 2)
+        patched.setattr("gossamer.crdt.sequence.columns.SPAN_LONG", 2)
+        patched.setattr("gossamer.crdt.sequence.columns.SORTED_TOGETHER", 2)
+        patched.setattr("gossamer.crdt.sequence.author.BLOCK_MAX", 2)
         yield
 
 

@@ -6,8 +6,8 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.core.block_deltas import decode_delta, delta_of, encode_delta
-from crdt.core.blocks import BlockEntry, encode_entries, position_of
+from gossamer.crdt.core.block_deltas import decode_delta, delta_of, encode_delta
+from gossamer.crdt.core.blocks import BlockEntry, encode_entries, position_of
 
 CONTENTS = st.dictionaries(st.text("abc", max_size=3), st.sampled_from([b"x", b"y" * 50]), min_size=1)
 

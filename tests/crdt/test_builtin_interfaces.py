@@ -8,9 +8,22 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdt import Bounded, Counter, Document, Flag, InvalidValue, List, Map, Multi, Register, Set, StrictSet, Text
-from crdt.sequence.arranging import moves
-from crdt.types.handle import HANDLES, Handle
+from gossamer.crdt import (
+    Bounded,
+    Counter,
+    Document,
+    Flag,
+    InvalidValue,
+    List,
+    Map,
+    Multi,
+    Register,
+    Set,
+    StrictSet,
+    Text,
+)
+from gossamer.crdt.sequence.arranging import moves
+from gossamer.crdt.types.handle import HANDLES, Handle
 
 SET = """
 x == {"a", "b"}; {"a", "b"} == x; x != {"a"}; x == frozenset("ab"); x == {"a": 1, "b": 2}.keys(); x == 5; x == None

@@ -3,8 +3,8 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdt import Change, Document
-from crdt.engine.writer import CAUSES_FEW
+from gossamer.crdt import Change, Document
+from gossamer.crdt.engine.writer import CAUSES_FEW
 
 
 @settings(max_examples=20)

@@ -12,10 +12,10 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from crdt import Change, CrdtError, Document, InvalidBytes, UnknownOperation
-from crdt.core import value as module
-from crdt.core.hlc import HLC_MAX
-from crdt.core.value import check_every_packed, check_packed, pack, unpack
+from gossamer.crdt import Change, CrdtError, Document, InvalidBytes, UnknownOperation
+from gossamer.crdt.core import value as module
+from gossamer.crdt.core.hlc import HLC_MAX
+from gossamer.crdt.core.value import check_every_packed, check_packed, pack, unpack
 from tests.crdt.line_counts import lines_run
 from tests.laws import require_sound, state
 from tests.strategies import History, histories, values

@@ -6,7 +6,7 @@ from itertools import permutations, product
 
 import pytest
 
-from crdt import Document, HistoryCut
+from gossamer.crdt import Document, HistoryCut
 from tests.strategies import wire
 
 

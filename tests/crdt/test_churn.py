@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from crdt import Document, HistoryCut
+from gossamer.crdt import Document, HistoryCut
 from tests import inside
 from tests.laws import require_same
 from tests.strategies import wire
@@ -45,7 +45,7 @@ def walk(place: Any) -> Iterator[Any]:
 
 def objects(doc: Document) -> int:
     """How many objects of ours a document is made of, and entries of its tables."""
-    from crdt.sequence.sequence import SequenceStore
+    from gossamer.crdt.sequence.sequence import SequenceStore
 
     count = len(doc.actors) + len(inside.kept(inside.history(doc)))
     for store in walk(inside.root(doc)):

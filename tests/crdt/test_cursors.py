@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from crdt import Document, InvalidValue
+from gossamer.crdt import Document, InvalidValue
 from tests.crdt.replicas import apart, meet
 
 

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
-from crdt.core.hlc import LOGICAL_BITS, RESTORED_STAMP
-from crdt.defaults.marks import mark_of
-from crdt.types.register import assign
 from gossamer.crdt import Change, Document, InvalidValue, TransactionOpen, TypeClash, fold
+from gossamer.crdt.core.hlc import LOGICAL_BITS, RESTORED_STAMP
+from gossamer.crdt.defaults.marks import mark_of
+from gossamer.crdt.types.register import assign
 from tests.crdt.models import send, sync
 
 DEFAULTS = {"settings": {"tax": 19, "shop": {"name": "?"}}, "columns": ["todo", "doing", "done"], "cards": {}}

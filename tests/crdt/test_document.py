@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from crdt import (
+from gossamer.crdt import (
     ActorReused,
     CausalBufferFull,
     Change,
@@ -16,7 +16,7 @@ from crdt import (
     HistoryCut,
     VectorClock,
 )
-from crdt.engine import buffer as buffers
+from gossamer.crdt.engine import buffer as buffers
 from tests import inside
 from tests.laws import require_same, state
 

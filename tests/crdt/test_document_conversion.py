@@ -9,9 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crdt import Change, Counter, Document, InvalidValue, Map, Text
-from crdt.core.value import pack
-from crdt.engine.json_values import from_json, to_json
+from gossamer.crdt import Change, Counter, Document, InvalidValue, Map, Text
+from gossamer.crdt.core.value import pack
+from gossamer.crdt.engine.json_values import from_json, to_json
 from tests.laws import require_same
 from tests.strategies import History, histories, values
 

@@ -7,8 +7,8 @@ from itertools import permutations
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from crdt import Document, fold
-from crdt.engine.differences import COMPARED_MAX
+from gossamer.crdt import Document, fold
+from gossamer.crdt.engine.differences import COMPARED_MAX
 from tests.strategies import histories
 
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from crdt import ActorReused, fold
-from crdt.core.value import canonical
+from gossamer.crdt import ActorReused, fold
+from gossamer.crdt.core.value import canonical
 from tests.crdt.oracle import KINDS
 from tests.crdt.replicas import apart, tell
 from tests.document_actions import random_argument

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crdt import Change, CrdtError, Document
-from crdt.types.handle import HANDLES
+from gossamer.crdt import Change, CrdtError, Document
+from gossamer.crdt.types.handle import HANDLES
 from tests.crdt.replicas import apart
 from tests.laws import require_join_laws, require_same, require_sound, state, told
 

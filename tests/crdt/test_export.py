@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 
-from crdt import (
+from gossamer.crdt import (
     CHANGE_BYTES_MAX,
     DEPTH_MAX,
     Bounded,
@@ -30,7 +30,7 @@ from crdt import (
     Text,
     TypeClash,
 )
-from crdt.types.counter import CounterStore
+from gossamer.crdt.types.counter import CounterStore
 from tests.crdt.network import ALL, Network
 from tests.crdt.replicas import apart, meet
 from tests.strategies import values, wire

@@ -13,15 +13,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdt import Document, InvalidValue, Restored
-from crdt.export.capture import Capture
-from crdt.export.decoder import Decoder, decode
-from crdt.export.deletions import Deletions
-from crdt.export.encoder import encode
-from crdt.export.entries import MemorySpool
-from crdt.export.restore import Restore
-from crdt.export.scanner import Scanner
-from crdt.export.writes import finish
+from gossamer.crdt import Document, InvalidValue, Restored
+from gossamer.crdt.export.capture import Capture
+from gossamer.crdt.export.decoder import Decoder, decode
+from gossamer.crdt.export.deletions import Deletions
+from gossamer.crdt.export.encoder import encode
+from gossamer.crdt.export.entries import MemorySpool
+from gossamer.crdt.export.restore import Restore
+from gossamer.crdt.export.scanner import Scanner
+from gossamer.crdt.export.writes import finish
 from tests.crdt.replicas import apart, meet
 from tests.crdt.test_export import DAMAGED, SEEDS, exported, scribble
 from tests.crdt.test_export_tables import declare, use
@@ -47,10 +47,10 @@ class Shelf:
 @pytest.fixture(autouse=True, scope="module")
 def tiny_buffers() -> Iterable[None]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("crdt.export.scanner.WINDOW_BYTES", 1)
-        patch.setattr("crdt.export.entries.RUN_BYTES", 400)
-        patch.setattr("crdt.export.encoder.PART_LENGTH", 50)
-        patch.setattr("crdt.export.restore.DELETED_AT_ONCE_MAX", 1)
+        patch.setattr("gossamer.crdt.export.scanner.WINDOW_BYTES", 1)
+        patch.setattr("gossamer.crdt.export.entries.RUN_BYTES", 400)
+        patch.setattr("gossamer.crdt.export.encoder.PART_LENGTH", 50)
+        patch.setattr("gossamer.crdt.export.restore.DELETED_AT_ONCE_MAX", 1)
         yield
 
 
@@ -226,7 +226,7 @@ class Discarding:
 
 
 def test_reading_keeps_no_entries_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("crdt.export.entries.RUN_BYTES", 10_000)
+    monkeypatch.setattr("gossamer.crdt.export.entries.RUN_BYTES", 10_000)
     raw = exported(json.dumps({str(number): {"item": "x" * 1000} for number in range(2000)})).encode()
     tracemalloc.start()
     try:

@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
-from crdt import Counter, Document, Restored, Text
+from gossamer.crdt import Counter, Document, Restored, Text
 from tests.crdt.replicas import apart, meet
 from tests.crdt.test_export import SEEDS
 from tests.strategies import wire

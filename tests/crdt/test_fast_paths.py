@@ -12,13 +12,13 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from crdt import Change, CrdtError, Document
-from crdt.core.causal import Ranks, Thaw
-from crdt.engine import change as changes
-from crdt.engine.change import Item
-from crdt.sequence import columns
-from crdt.types.counter import Increment
-from crdt.types.text import TextStore
+from gossamer.crdt import Change, CrdtError, Document
+from gossamer.crdt.core.causal import Ranks, Thaw
+from gossamer.crdt.engine import change as changes
+from gossamer.crdt.engine.change import Item
+from gossamer.crdt.sequence import columns
+from gossamer.crdt.types.counter import Increment
+from gossamer.crdt.types.text import TextStore
 from tests import inside
 from tests.laws import require_sound, state
 from tests.strategies import History, random_steps, run, wire

@@ -10,14 +10,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crdt import Change, CrdtError, Document, InvalidBytes
-from crdt.engine.change import Item
-from crdt.sequence.moves import Move
-from crdt.sequence.nested import EraseObjects, EraseValues, InsertObjects, InsertValues
-from crdt.types.counter import Increment
-from crdt.types.map import Delete
-from crdt.types.register import Write
-from crdt.types.text import EraseText, InsertText
+from gossamer.crdt import Change, CrdtError, Document, InvalidBytes
+from gossamer.crdt.engine.change import Item
+from gossamer.crdt.sequence.moves import Move
+from gossamer.crdt.sequence.nested import EraseObjects, EraseValues, InsertObjects, InsertValues
+from gossamer.crdt.types.counter import Increment
+from gossamer.crdt.types.map import Delete
+from gossamer.crdt.types.register import Write
+from gossamer.crdt.types.text import EraseText, InsertText
 from tests.crdt.line_counts import lines_run
 from tests.crdt.replicas import apart, meet
 from tests.laws import require_same, require_sound, state

@@ -8,8 +8,8 @@ from unittest import mock
 
 import pytest
 
-from crdt import Document, Map, TransactionOpen
-from crdt.sequence import purge
+from gossamer.crdt import Document, Map, TransactionOpen
+from gossamer.crdt.sequence import purge
 from tests.crdt.oracle import value_of
 from tests.crdt.removals import FIRST, FORGETFUL, removing
 from tests.crdt.replicas import known, tell
@@ -24,9 +24,9 @@ SEQUENCES = ("inside", "list", "text")
 def all_is_large():
     """Each object is a step, each range an operation, and numbers are closed up only for a snapshot."""
     with (
-        mock.patch("crdt.engine.garbage.STEP_WORK", 1),
-        mock.patch("crdt.sequence.sequence.PURGED_MAX", 1),
-        mock.patch("crdt.sequence.author.BLOCK_MAX", 2),
+        mock.patch("gossamer.crdt.engine.garbage.STEP_WORK", 1),
+        mock.patch("gossamer.crdt.sequence.sequence.PURGED_MAX", 1),
+        mock.patch("gossamer.crdt.sequence.author.BLOCK_MAX", 2),
         mock.patch.object(purge, "is_worth_renumbering", lambda store: False),
     ):
         yield
@@ -144,7 +144,7 @@ def test_a_large_list_keeps_no_memory_for_what_it_forgot_long_ago():
     doc = Document("a", keep_history=False)
     queue = doc.list("queue")
     with (
-        mock.patch("crdt.sequence.purge.SMALL_RUNS", 0),
+        mock.patch("gossamer.crdt.sequence.purge.SMALL_RUNS", 0),
         mock.patch.object(purge, "renumber", wraps=purge.renumber) as renumber,
     ):
         for at in range(2000):

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from crdt import Change, Counter, Document, Map, Text
-from crdt.core.causal import OPERATIONS
-from crdt.types.bounded import inherit
+from gossamer.crdt import Change, Counter, Document, Map, Text
+from gossamer.crdt.core.causal import OPERATIONS
+from gossamer.crdt.types.bounded import inherit
 
 Step = tuple[str, Callable[[Document], object], str]
 

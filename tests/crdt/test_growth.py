@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from crdt import Document
+from gossamer.crdt import Document
 from tests.crdt.line_counts import lines_run
 from tests.crdt.oracle import value_of
 from tests.crdt.removals import FIRST, FORGETFUL, removing

@@ -6,12 +6,12 @@ from random import Random
 import msgspec
 import pytest
 
-from crdt import Document, InvalidBytes
-from crdt.core.blocks import entries_in, unshared
-from crdt.engine import holes, paging
-from crdt.engine.holes import Coverage, Hole
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.spool import Spool
+from gossamer.crdt import Document, InvalidBytes
+from gossamer.crdt.core.blocks import entries_in, unshared
+from gossamer.crdt.engine import holes, paging
+from gossamer.crdt.engine.holes import Coverage, Hole
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.spool import Spool
 from tests.document_actions import ACTORS, ARGUMENTS, perform, random_argument
 
 pytestmark = pytest.mark.usefixtures("small_blocks")

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crdt import Document, Event, fold
-from crdt.core.value import canonical
+from gossamer.crdt import Document, Event, fold
+from gossamer.crdt.core.value import canonical
 from tests.crdt.replicas import apart
 from tests.document_actions import Action, actions, perform
 from tests.strategies import History, histories, wire

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crdt import Document, fold
+from gossamer.crdt import Document, fold
 from tests import inside
 from tests.crdt.oracle import KINDS, live, rights, survive, value_of
 from tests.document_actions import ACTORS, PATHS

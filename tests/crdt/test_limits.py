@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crdt import (
+from gossamer.crdt import (
     CHANGE_BYTES_MAX,
     Change,
     ChangeTooLarge,

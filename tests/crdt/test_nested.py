@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crdt import (
+from gossamer.crdt import (
     Change,
     Counter,
     Document,
@@ -21,7 +21,7 @@ from crdt import (
     TypeClash,
     fold,
 )
-from crdt.types.handle import HANDLES
+from gossamer.crdt.types.handle import HANDLES
 from tests import inside
 from tests.crdt.replicas import apart, collected, known, meet, tell
 from tests.laws import joined, require_same, require_sound, state

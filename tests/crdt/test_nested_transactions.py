@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from crdt import Change, Document, TransactionOpen
+from gossamer.crdt import Change, Document, TransactionOpen
 
 
 class Failure(Exception):

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from crdt.sequence.purge import Purge
-from crdt.types.bounded import ForgetBounded
-from crdt.types.counter import Forget
-from crdt.types.remove_wins_set import Settle
+from gossamer.crdt.sequence.purge import Purge
+from gossamer.crdt.types.bounded import ForgetBounded
+from gossamer.crdt.types.counter import Forget
+from gossamer.crdt.types.remove_wins_set import Settle
 from tests.crdt.network import ALL, Network
 from tests.crdt.oracle import KINDS
 from tests.crdt.removals import FORGETFUL

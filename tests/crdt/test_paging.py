@@ -10,15 +10,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt import Document, InvalidBytes
-from crdt.core import blocks
-from crdt.core.blocks import BlockCache, BlockEntry, entries_in, position_of, rewrite
-from crdt.core.errors import CrdtError
-from crdt.engine import paging
-from crdt.engine.paging import Checkpoint, blocks_in
-from mesh.base.state_config import StateConfig
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.spool import Spool
+from gossamer.crdt import Document, InvalidBytes
+from gossamer.crdt.core import blocks
+from gossamer.crdt.core.blocks import BlockCache, BlockEntry, entries_in, position_of, rewrite
+from gossamer.crdt.core.errors import CrdtError
+from gossamer.crdt.engine import paging
+from gossamer.crdt.engine.paging import Checkpoint, blocks_in
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.spool import Spool
 from tests import inside
 from tests.laws import joined, state
 from tests.strategies import random_steps, run

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt import Document
-from crdt.sequence.union import Piece, lacking
+from gossamer.crdt import Document
+from gossamer.crdt.sequence.union import Piece, lacking
 from tests.crdt.removals import FIRST, removing
 from tests.crdt.replicas import collected, known, tell
 from tests.laws import joined, require_same, require_sound

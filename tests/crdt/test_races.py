@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from crdt import Document
+from gossamer.crdt import Document
 from tests.crdt.oracle import value_of
 from tests.document_actions import ACTORS, perform, random_argument
 from tests.laws import joined, require_same, state

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from crdt import CrdtError, Document, Map
+from gossamer.crdt import CrdtError, Document, Map
 from tests.laws import require_same, require_sound, state
 
 NAN = float("nan")

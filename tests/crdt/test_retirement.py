@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from crdt import Change, Document, InvalidValue, LogClosed
+from gossamer.crdt import Change, Document, InvalidValue, LogClosed
 from tests import inside
 from tests.crdt.removals import FORGETFUL, removing
 from tests.crdt.replicas import collected, known, tell

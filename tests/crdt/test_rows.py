@@ -10,16 +10,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt import Change, Document, InvalidBytes, InvalidValue, Range
-from crdt.core import blocks, rows
-from crdt.core.blocks import BlockEntry, converted, entries_in, rewrite
-from crdt.core.errors import CrdtError
-from crdt.engine import paging
-from crdt.engine.paging import Checkpoint
-from crdt.tables.flat import delete_rows
-from crdt.tables.reading import ids_in
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.spool import Spool
+from gossamer.crdt import Change, Document, InvalidBytes, InvalidValue, Range
+from gossamer.crdt.core import blocks, rows
+from gossamer.crdt.core.blocks import BlockEntry, converted, entries_in, rewrite
+from gossamer.crdt.core.errors import CrdtError
+from gossamer.crdt.engine import paging
+from gossamer.crdt.engine.paging import Checkpoint
+from gossamer.crdt.tables.flat import delete_rows
+from gossamer.crdt.tables.reading import ids_in
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.spool import Spool
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 
@@ -233,7 +233,7 @@ def test_a_scan_decodes_no_tombstone(monkeypatch):
         del table[f"{n:03}"]
         if n == 60:
             compact(doc, disk)
-    monkeypatch.setattr("crdt.core.blocks.zlib", None)
+    monkeypatch.setattr("gossamer.crdt.core.blocks.zlib", None)
     assert list(ids_in(doc, "t")) == ["097", "098", "099"]
 
 

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.tables.flat import plain_records
-from crdt.tables.index import index_of
-from crdt.tables.model import model_of
 from gossamer.crdt import Document, InvalidValue, Range
+from gossamer.crdt.tables.flat import plain_records
+from gossamer.crdt.tables.index import index_of
+from gossamer.crdt.tables.model import model_of
 from tests.crdt.queries import Size
 from tests.crdt.test_table_cells import AWKWARD, EAST
 from tests.crdt.test_table_merges import some
@@ -80,7 +80,7 @@ def test_stored_fields_change_no_result_no_type_and_no_error(annotation, rng):
         order = rng.choice([None, "-id", "value", "-value", "-group", "at"])
         options = {"order": order, "limit": rng.choice([None, 0, 2, 12]), "offset": rng.choice([0, 1])}
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("crdt.tables.scanned_fields.FIELDS_MAX", 0)
+            patch.setattr("gossamer.crdt.tables.scanned_fields.FIELDS_MAX", 0)
             expected = outcomes(plain, where, options)
         assert outcomes(scanned, where, options) == expected, (where, options)
 
@@ -146,7 +146,7 @@ def test_an_interrupted_query_leaves_no_half_filled_field(monkeypatch):
     orders = orders_in(Document("a"))
     len(orders)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr("crdt.tables.index.plain_records", read)
+        patch.setattr("gossamer.crdt.tables.index.plain_records", read)
         orders.sum("cents")
     orders.update({"0": Order(0, 1000), "new": Order(0, 10)})
     assert orders.sum("cents") == 1200

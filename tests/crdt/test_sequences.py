@@ -11,8 +11,8 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from crdt import VALUE_BYTES_MAX, Change, ChangeTooLarge, Document, InvalidValue, Map, TypeClash
-from crdt.sequence.fugue import SPAN_MAX
+from gossamer.crdt import VALUE_BYTES_MAX, Change, ChangeTooLarge, Document, InvalidValue, Map, TypeClash
+from gossamer.crdt.sequence.fugue import SPAN_MAX
 from tests import inside
 from tests.crdt.replicas import apart, meet
 from tests.laws import require_same, require_sound, state
@@ -325,11 +325,11 @@ def test_a_cursor_stays_with_its_neighbour() -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_a_long_session_in_narrow_nodes(kind: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Trees as deep as a book's, with little text: everything that is rare in one of the usual width happens here."""
-    monkeypatch.setattr("crdt.sequence.spans.NODE_MAX", 4)
-    monkeypatch.setattr("crdt.sequence.spans.NODE_LOADED", 2)
-    monkeypatch.setattr("crdt.sequence.author.BLOCK_MAX", 3)
+    monkeypatch.setattr("gossamer.crdt.sequence.spans.NODE_MAX", 4)
+    monkeypatch.setattr("gossamer.crdt.sequence.spans.NODE_LOADED", 2)
+    monkeypatch.setattr("gossamer.crdt.sequence.author.BLOCK_MAX", 3)
     for module in ("edits", "fugue"):
-        monkeypatch.setattr(f"crdt.sequence.{module}.SPAN_MAX", 3)
+        monkeypatch.setattr(f"gossamer.crdt.sequence.{module}.SPAN_MAX", 3)
     rng, docs = random.Random(seed), apart(*ACTORS)
     carets, made = dict.fromkeys(ACTORS, 0), list[Change]()
     for doc in docs:

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdt import CrdtError, Document
+from gossamer.crdt import CrdtError, Document
 from tests.laws import state
 
 ACTORS = ("bob", "ann", "cyd")

@@ -12,11 +12,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.core import rows
-from crdt.core.blocks import flag_of_value, flags_of_values
-from crdt.core.value import pack
 from gossamer import InvalidValue
 from gossamer.crdt import Document
+from gossamer.crdt.core import rows
+from gossamer.crdt.core.blocks import flag_of_value, flags_of_values
+from gossamer.crdt.core.value import pack
 from tests.crdt.models import LIBRARIES, Colour, Item
 
 VALUES = {  # each is also tried in the fields of all other types

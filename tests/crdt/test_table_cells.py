@@ -14,12 +14,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.tables.cells import HASHED, indexed_cells_of, key_of, scanned_cells_of
-from crdt.tables.model import Model
-from crdt.typed.converter import converter_of
 from gossamer import register_type
 from gossamer.crdt import Document, InvalidValue, Range
-from mesh.state.disk import index_definition
+from gossamer.crdt.tables.cells import HASHED, indexed_cells_of, key_of, scanned_cells_of
+from gossamer.crdt.tables.model import Model
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.mesh.state.disk import index_definition
 from tests.crdt.test_table_merges import some
 
 EDGES = [10**400, 2**53 + 1, Decimal(2**53 + 1), Decimal(2**53) + Decimal("1.5"), 2.0**53, 2**63, 2**63 - 1, 2**63 + 1]
@@ -117,7 +117,7 @@ def test_the_kept_count_of_a_frequent_value_follows_writes(annotation, rng):
     values = rng.sample(values, min(3, len(values)))
     table = Document("a").table("t", model, index=("group", "value"))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("crdt.tables.mirror_table.FREQUENT_ROWS", 2)
+        patch.setattr("gossamer.crdt.tables.mirror_table.FREQUENT_ROWS", 2)
         for _ in range(6):
             table.pop(rng.choice("abcdefgh"), None)
             table.update({id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})

@@ -10,11 +10,11 @@ from typing import Annotated
 
 import pytest
 
-from crdt.core.marks import TABLE_MARKS
-from crdt.engine.paging import Checkpoint
-from crdt.export.records import read_record
 from gossamer import InvalidValue
 from gossamer.crdt import Counter, Document
+from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.engine.paging import Checkpoint
+from gossamer.crdt.export.records import read_record
 from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with, send, sync
 
@@ -218,8 +218,10 @@ def test_an_export_reads_no_tombstone_but_that_of_a_default(is_paged, kept_ids_m
     if is_paged:
         Disk().compact(doc)
     read = set()
-    monkeypatch.setattr("crdt.export.capture.KEPT_IDS_MAX", kept_ids_max)
-    monkeypatch.setattr("crdt.export.capture.read_record", lambda *place: read.add(place[-1]) or read_record(*place))
+    monkeypatch.setattr("gossamer.crdt.export.capture.KEPT_IDS_MAX", kept_ids_max)
+    monkeypatch.setattr(
+        "gossamer.crdt.export.capture.read_record", lambda *place: read.add(place[-1]) or read_record(*place)
+    )
     exported = json.loads(doc.export())
     assert read == {"7", "default", "kept"}
     assert exported["values"] == {"t": {"7": {"high": 1}, "kept": {"high": 0, "low": 0}}}

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.tables.index import STEP_RECORDS, index_of
-from crdt.tables.model import model_of
 from gossamer.crdt import Document
+from gossamer.crdt.tables.index import STEP_RECORDS, index_of
+from gossamer.crdt.tables.model import model_of
 from tests.crdt.models import send
 from tests.crdt.test_table_merges import some
 

@@ -10,10 +10,10 @@ from random import Random
 
 import pytest
 
-from crdt.tables.index import MODELS_MAX, mirror_of
-from crdt.tables.mirror_table import MirrorTable
 from gossamer import Node
 from gossamer.crdt import Document
+from gossamer.crdt.tables.index import MODELS_MAX, mirror_of
+from gossamer.crdt.tables.mirror_table import MirrorTable
 from tests.crdt.models import send
 
 IDS = [*map(str, range(20)), "ä", "a\0b", ""]

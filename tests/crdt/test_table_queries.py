@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.tables.unfit import CAUSES_MAX
 from gossamer.crdt import Document, InvalidValue, Range
+from gossamer.crdt.tables.unfit import CAUSES_MAX
 from tests.crdt.models import Colour, send
 from tests.crdt.queries import VALUES, Query, Sale, some_fields
 from tests.crdt.test_table_merges import some

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crdt.sequence.difference import difference
+from gossamer.crdt.sequence.difference import difference
 from tests.crdt.line_counts import lines_run
 from tests.crdt.replicas import apart, meet
 
@@ -80,7 +80,7 @@ def test_edits_of_different_letters_merge_in_a_script_without_spaces(sentence: s
 
 def test_what_repeats_itself_is_compared_no_longer_than_anything_else(monkeypatch) -> None:
     """Cells of a table, between which others were put in: a thousand took half a minute."""
-    monkeypatch.setattr("crdt.sequence.difference.STEPS_MAX", 100_000)
+    monkeypatch.setattr("gossamer.crdt.sequence.difference.STEPS_MAX", 100_000)
     spent = []
     for cells in (500, 1000):
         old, new = "0," * cells, "0,1," * (cells // 2) + "end"

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from crdt import Change, Document
 from gossamer.bench.editing import Ours, schedule
+from gossamer.crdt import Change, Document
 from tests.laws import require_same, require_sound
 
 TRACES = Path(__file__).parent / "traces"

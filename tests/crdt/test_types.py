@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from crdt import BoundExceeded, Document, InvalidValue, TypeClash
-from crdt.types.counter import AMOUNT_MAX
+from gossamer.crdt import BoundExceeded, Document, InvalidValue, TypeClash
+from gossamer.crdt.types.counter import AMOUNT_MAX
 from tests import inside
 from tests.crdt.replicas import apart, meet
 

@@ -12,9 +12,9 @@ from random import Random
 
 import pytest
 
-from crdt import Change, Document
-from crdt.engine.fingerprint import Fingerprint, Hasher
-from crdt.engine.snapshot import SORTED_KEYS, STEP_OBJECTS
+from gossamer.crdt import Change, Document
+from gossamer.crdt.engine.fingerprint import Fingerprint, Hasher
+from gossamer.crdt.engine.snapshot import SORTED_KEYS, STEP_OBJECTS
 from tests.crdt.forgeries import COMMUTING, ORDER_DEPENDENT, edit, purge, purge_of
 from tests.crdt.replicas import apart, meet
 from tests.laws import require_sound, told

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh.cli.input.options import GRACE_S
-from mesh.cli.process.stopping import stop_timeout_s
+from gossamer.mesh.cli.input.options import GRACE_S
+from gossamer.mesh.cli.process.stopping import stop_timeout_s
 from tests.deploy.chart import ROOT, HelmFailed, helm, render
 from tests.services import Kubernetes, program
 from tests.vm.guide import Guide

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import Client
-from mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.admin_key import AdminKey
 from tests.deploy.chart import render
 from tests.deploy.pods import Pods
 from tests.services import Dnsmasq, free_port

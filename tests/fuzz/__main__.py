@@ -19,9 +19,9 @@ INPUT_BYTES_MAX = 16_384
 # Whose branches guide it: those that read bytes. A traced step costs fifty plain ones, and to check a state that was
 # let in takes a thousand times as many as to read it.
 GUIDES = [
-    "crdt.engine.change", "crdt.sequence.columns", "crdt.engine.packing", "crdt.core.path",
-    "crdt.engine.json_values", "crdt.engine.retirement", "crdt.types.counter_rows", "crdt.engine.snapshot",
-    "crdt.core.value", "crdt.core.array_parts", "mesh", "transport",
+    "gossamer.crdt.engine.change", "gossamer.crdt.sequence.columns", "gossamer.crdt.engine.packing", "gossamer.crdt.core.path",
+    "gossamer.crdt.engine.json_values", "gossamer.crdt.engine.retirement", "gossamer.crdt.types.counter_rows", "gossamer.crdt.engine.snapshot",
+    "gossamer.crdt.core.value", "gossamer.crdt.core.array_parts", "mesh", "transport",
 ]  # fmt: skip
 EXECUTED = "stat::number_of_executed_units:"  # libFuzzer's
 

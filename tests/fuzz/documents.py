@@ -7,14 +7,14 @@ import random
 from functools import partial
 from typing import Any
 
-from crdt import BoundExceeded, Change, CrdtError, Document, InvalidValue, LogClosed, TypeClash
-from crdt.core.array_parts import array_header
-from crdt.core.value import check_packed, pack, unpack
-from crdt.engine.json_values import from_json, to_json
-from crdt.sequence.nested import ListStore
-from crdt.types.text import TextStore
-from mesh.transport.codec import decode_value, encode_value
-from mesh.transport.errors import ValueRefused
+from gossamer.crdt import BoundExceeded, Change, CrdtError, Document, InvalidValue, LogClosed, TypeClash
+from gossamer.crdt.core.array_parts import array_header
+from gossamer.crdt.core.value import check_packed, pack, unpack
+from gossamer.crdt.engine.json_values import from_json, to_json
+from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.text import TextStore
+from gossamer.transport.codec import decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
 from tests.crdt.replicas import collected, known, tell
 from tests.document_actions import Action, edit_inside, random_argument
 from tests.laws import require_same, require_sound, state

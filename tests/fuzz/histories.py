@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from crdt import Document
+from gossamer.crdt import Document
 from tests.crdt.network import ALL, Network
 from tests.crdt.oracle import value_of
 from tests.document_actions import PATHS

@@ -9,17 +9,17 @@ from typing import Any
 
 import msgspec
 
-from crdt import Change, CrdtError, Document
-from crdt.core.blocks import LIVE, NOTABLE, Block, converted, decode_entries, position_of
-from crdt.core.marks import RECORDS, TABLE_MARKS
-from crdt.core.rows import is_row
-from crdt.core.value import pack
-from crdt.engine import paging
-from crdt.engine.paging import Checkpoint, MapPath
-from crdt.tables.flat import plain_records
-from crdt.tables.reading import ABSENT, StoredRecord, ids_in
-from mesh.state.replica.joining.chunks import digest_of
-from mesh.state.replica.model.snapshot import Snapshot
+from gossamer.crdt import Change, CrdtError, Document
+from gossamer.crdt.core.blocks import LIVE, NOTABLE, Block, converted, decode_entries, position_of
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
+from gossamer.crdt.core.rows import is_row
+from gossamer.crdt.core.value import pack
+from gossamer.crdt.engine import paging
+from gossamer.crdt.engine.paging import Checkpoint, MapPath
+from gossamer.crdt.tables.flat import plain_records
+from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
+from gossamer.mesh.state.replica.joining.chunks import digest_of
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from tests.laws import require_sound
 
 TABLE = ("t",)

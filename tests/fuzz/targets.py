@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from crdt.core.array_parts import array_header
+from gossamer.crdt.core.array_parts import array_header
 from tests.fuzz import documents, histories, rows, trust, wire
 
 

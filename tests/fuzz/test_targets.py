@@ -14,11 +14,11 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from crdt import CrdtError
-from crdt.core.causal import Needs
-from crdt.sequence.edits import Erase
-from crdt.types.add_wins_set import Put
-from crdt.types.map import Delete
+from gossamer.crdt import CrdtError
+from gossamer.crdt.core.causal import Needs
+from gossamer.crdt.sequence.edits import Erase
+from gossamer.crdt.types.add_wins_set import Put
+from gossamer.crdt.types.map import Delete
 from tests.fuzz.mutants import bent
 from tests.fuzz.targets import TARGETS
 

@@ -8,14 +8,24 @@ from random import Random
 
 import msgspec
 
-from mesh.transport.errors import HandshakeError
-from mesh.transport.identity import Identity
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.gate import Gate, read_credential
-from mesh.trust.invite import PREFIX, Invite
-from mesh.trust.key_text import from_text, to_text
-from mesh.trust.statements import PURPOSE, Certificate, Closure, Grant, Privacy, Revocation, Withdrawal, parse, sign
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.gate import Gate, read_credential
+from gossamer.mesh.trust.invite import PREFIX, Invite
+from gossamer.mesh.trust.key_text import from_text, to_text
+from gossamer.mesh.trust.statements import (
+    PURPOSE,
+    Certificate,
+    Closure,
+    Grant,
+    Privacy,
+    Revocation,
+    Withdrawal,
+    parse,
+    sign,
+)
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.errors import HandshakeError
+from gossamer.transport.identity import Identity
 
 _entropy = Random(0).randbytes
 ADMIN, SPARE = AdminKey.create("home", _entropy)

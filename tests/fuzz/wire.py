@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from typing import Any
 
-from mesh.base.messages import (
+from gossamer.mesh.base.messages import (
     BlockData,
     BlockRequest,
     Contact,
@@ -18,16 +18,16 @@ from mesh.base.messages import (
     SnapshotDone,
     SnapshotOffer,
 )
-from mesh.base.wire import KindUnknown
-from mesh.base.wire import decode as decode_message
-from mesh.base.wire import encode as encode_message
-from mesh.protocol import record
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.errors import FrameInvalid, HandshakeError, PeerFault
-from mesh.transport.frame import GENESIS, SignedFrame, is_signed_frame, parse, parse_stub, seal
-from mesh.transport.handshake import Handshake
-from mesh.transport.identity import ED25519, Identity
-from mesh.transport.mesh_keys import admission
+from gossamer.mesh.base.wire import KindUnknown
+from gossamer.mesh.base.wire import decode as decode_message
+from gossamer.mesh.base.wire import encode as encode_message
+from gossamer.mesh.protocol import record
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.errors import FrameInvalid, HandshakeError, PeerFault
+from gossamer.transport.frame import GENESIS, SignedFrame, is_signed_frame, parse, parse_stub, seal
+from gossamer.transport.handshake import Handshake
+from gossamer.transport.identity import ED25519, Identity
+from gossamer.transport.mesh_keys import admission
 
 MESH = admission("fuzz", secret=None, open=True)
 ALICE, BOB = Identity(b"a" * 32), Identity(b"b" * 32)

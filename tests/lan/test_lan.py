@@ -141,7 +141,7 @@ def test_a_broken_link_between_two_is_no_hindrance(three: Lan) -> None:
 PROGRAM = """
 import asyncio, sys
 from pathlib import Path
-from mesh import Node
+from gossamer import Node
 
 async def main(secret, data):
     async with Node("h0", secret=secret, data=data, discovery=False) as node:

@@ -29,8 +29,8 @@ WITHOUT = "table inet without {{ chain input {{ type filter hook input priority 
 GOSSAMER = """
 import os, socket, sys
 socket.gethostname = lambda: os.path.basename(os.getcwd())
-from mesh.transport import system
-from mesh.transport.network.conduit import WebSocketConduit
+from gossamer.transport import system
+from gossamer.transport.network.conduit import WebSocketConduit
 uptime_s, send = system.uptime_s, WebSocketConduit.send
 system.uptime_s = lambda: uptime_s() + 600 * os.path.exists("slept")
 def recording_send(conduit, message):
@@ -38,7 +38,7 @@ def recording_send(conduit, message):
         file.write(message)
     send(conduit, message)
 WebSocketConduit.send = recording_send
-from mesh.cli.__main__ import main
+from gossamer.mesh.cli.__main__ import main
 main()
 """
 SNIFFER = """

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from crdt import InvalidValue
-from crdt.types.add_wins_set import SetStore
-from mesh import Misuse, Node
-from mesh.base.errors import Closed, UnknownMember
+from gossamer import Misuse, Node
+from gossamer.crdt import InvalidValue
+from gossamer.crdt.types.add_wins_set import SetStore
+from gossamer.mesh.base.errors import Closed, UnknownMember
 from tests.crdt.test_builtin_interfaces import OURS, WORDS, made, outcome
 
 
@@ -258,7 +258,7 @@ def test_a_start_that_fails_leaves_no_thread() -> None:
 PROGRAM = """
 import asyncio, atexit, os, sys
 from contextlib import ExitStack
-from mesh import Node
+from gossamer import Node
 
 def told_in_a_fork(use):
     if not (child := os.fork()):

@@ -28,7 +28,7 @@ from gossamer import (
     TaskContext,
     TaskOver,
 )
-from mesh.core.blocking import Blocking, is_loop_bound
+from gossamer.mesh.core.blocking import Blocking, is_loop_bound
 from tests.blocking_stub import RENAMED, STUB, blocking_members, loop_bound_classes, stub
 from tests.public_api import Field, function_of
 
@@ -405,7 +405,7 @@ def test_the_stub_is_up_to_date() -> None:
 
 def test_a_method_that_returns_what_gets_no_proxy_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "all_counters", all_counters, raising=False)
-    monkeypatch.setattr(all_counters, "__module__", "mesh.core.handles")
+    monkeypatch.setattr(all_counters, "__module__", "gossamer.mesh.core.handles")
     with pytest.raises(TypeError, match=r"return dict\[str, Counter\]"):
         stub()
 

@@ -16,15 +16,15 @@ import pytest
 
 import gossamer
 from gossamer import Agent, Call, Client, Conversation, MeshUnreachable, Node, NodeId, TaskContext
+from gossamer.mesh.base import error_values
+from gossamer.mesh.control import client_server
+from gossamer.mesh.control.client.failover import Failover, Memory, locate_by_address
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.wire import Place
+from gossamer.mesh.extensions.tasks import client_requests
 from gossamer.sim import World
-from mesh.base import error_values
-from mesh.control import client_server
-from mesh.control.client.failover import Failover, Memory, locate_by_address
-from mesh.control.extension import ClientsExtension
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.wire import Place
-from mesh.extensions.tasks import client_requests
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.system_env import SystemEnv
 from tests import inside
 from tests.mesh.cli.nodes import Nodes, read_until, until
 from tests.mesh.extensions.tasks.support import SECRET, start

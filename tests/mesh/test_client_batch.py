@@ -7,13 +7,13 @@ from random import Random
 
 import pytest
 
-from crdt.core.errors import ChangeTooLarge
 from gossamer import AnswerLost, Client, Closed, InvalidValue, Misuse, Node
 from gossamer.crdt import Document
+from gossamer.crdt.core.errors import ChangeTooLarge
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.client import batch as batch_module
+from gossamer.mesh.control.session import Channel
 from gossamer.sim import World
-from mesh.control import requests
-from mesh.control.client import batch as batch_module
-from mesh.control.session import Channel
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.test_table_forms import Stay
 from tests.mesh.test_client import connect
@@ -183,7 +183,7 @@ def test_a_batch_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
 
 
 def test_a_member_without_a_new_request_is_named_with_the_remedy(world, monkeypatch):
-    monkeypatch.setattr("mesh.control.table_requests.WriteBatch.is_new", True)
+    monkeypatch.setattr("gossamer.mesh.control.table_requests.WriteBatch.is_new", True)
     shop = Shop(world)
     known = requests.requests_in
     monkeypatch.setattr(requests, "requests_in", lambda modules: known(modules) | {"table-batch": None})

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from gossamer import AccessDenied, Client, ClientTable, MeshError, RecordChange
-from mesh.base import own_names
-from mesh.trust.statements import Role
-from sim import World
-from sim.extensions.namespaces.scenarios.private import withdraw
-from sim.node import SimNode
+from gossamer.mesh.base import own_names
+from gossamer.mesh.trust.statements import Role
+from gossamer.sim import World
+from gossamer.sim.extensions.namespaces.scenarios.private import withdraw
+from gossamer.sim.node import SimNode
 from tests import inside
 
 

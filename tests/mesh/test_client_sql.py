@@ -12,12 +12,12 @@ from random import Random
 
 import pytest
 
-from crdt.tables import statement as statement_module
 from gossamer import Client, Closed, InvalidValue, MeshUnreachable, Node, NodeConfig, SpaceNotReady, StateConfig
+from gossamer.crdt.tables import statement as statement_module
+from gossamer.mesh.control import sql_requests
+from gossamer.mesh.control.client.connection import TRIES_MAX
+from gossamer.mesh.control.session import Channel
 from gossamer.sim import World
-from mesh.control import sql_requests
-from mesh.control.client.connection import TRIES_MAX
-from mesh.control.session import Channel
 from tests import inside
 from tests.lan.lan import NEVER_S
 from tests.mesh.test_client import connect

@@ -14,15 +14,15 @@ from typing import Annotated, Literal
 import msgspec
 import pytest
 
-from crdt.tables.model import model_of
-from crdt.tables.outline import outline_of
-from crdt.tables.outlined_model import outlined_model
 from gossamer import AnswerLost, Client, Counter, InvalidValue, Node, SpaceNotReady, TypeClash
 from gossamer.crdt import Document
+from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.outlined_model import outlined_model
+from gossamer.mesh.control.session import Channel
+from gossamer.mesh.control.table_requests import TableWrite
+from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.sim import World
-from mesh.control.session import Channel
-from mesh.control.table_requests import TableWrite
-from mesh.core.control_request import NoSuchRequest
 from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.queries import VALUES, Query, Sale, some_fields
@@ -254,7 +254,7 @@ def test_a_fill_stores_what_is_missing_and_loses_to_a_concurrent_correction(worl
     class Labelled(Product):
         label: str = ""
 
-    monkeypatch.setattr("mesh.control.client.table.READ_TOGETHER", 2)
+    monkeypatch.setattr("gossamer.mesh.control.client.table.READ_TOGETHER", 2)
     shop = Shop(world, 2)
     first, second = shop.members
     labelled = shop.host.node.table("products", Labelled)
@@ -273,7 +273,7 @@ def test_a_fill_stores_what_is_missing_and_loses_to_a_concurrent_correction(worl
 
 
 def test_an_expiry_takes_an_id_or_a_time(world, monkeypatch):
-    monkeypatch.setattr("mesh.control.table_requests.EXPIRED_IN_ONE_TURN", 2)
+    monkeypatch.setattr("gossamer.mesh.control.table_requests.EXPIRED_IN_ONE_TURN", 2)
     shop = Shop(world)
     products = shop.products
     ids = []

@@ -3,8 +3,8 @@
 import pytest
 
 from gossamer import Node, SpaceReadOnly
+from gossamer.mesh.core.diagnosis import diagnose
 from gossamer.sim import World
-from mesh.core.diagnosis import diagnose
 
 
 @pytest.fixture

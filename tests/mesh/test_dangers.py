@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 
 from gossamer import ConsensusRefused, Node
-from mesh.base import own_names
-from mesh.base.dangers import Removal
-from mesh.control import requests
-from mesh.control.session import pack
-from mesh.core.control_request import ControlQuery, DangerousRequest
-from mesh.core.extension import Extension
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.audit.flood import OF_SOURCE_MAX
-from mesh.extensions.consensus.choices import Choices
-from mesh.extensions.consensus.extension import ConsensusExtension
-from sim import SimNode, World
+from gossamer.mesh.base import own_names
+from gossamer.mesh.base.dangers import Removal
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.session import pack
+from gossamer.mesh.core.control_request import ControlQuery, DangerousRequest
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.audit.flood import OF_SOURCE_MAX
+from gossamer.mesh.extensions.consensus.choices import Choices
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.sim import SimNode, World
 from tests.mesh.extensions.audit.support import logged
 from tests.mesh.extensions.audit.test_rights import clerk
 from tests.mesh.extensions.folders.support import push

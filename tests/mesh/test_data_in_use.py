@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from gossamer import Node, StorageInUse
-from mesh.core.blocking import end
-from mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.core.blocking import end
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import eventually
 from tests.test_docs import blocks
 

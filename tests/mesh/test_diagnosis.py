@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from mesh.core.diagnosis import OUTCOMES, Finding, diagnose
-from mesh.transport.base import DialFault
-from mesh.transport.discovery.bootstrap import Bootstrap
-from mesh.transport.errors import HandshakeError
+from gossamer.mesh.core.diagnosis import OUTCOMES, Finding, diagnose
+from gossamer.transport.base import DialFault
+from gossamer.transport.discovery.bootstrap import Bootstrap
+from gossamer.transport.errors import HandshakeError
 
 ME = {"id": "me", "name": "ann", "state": "alive"}
 BOB = {"id": "bob-id", "name": "bob", "state": "alive"}

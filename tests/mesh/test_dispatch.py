@@ -6,10 +6,10 @@ from typing import ClassVar
 
 import pytest
 
-from mesh.base.dispatch import Handler, check_complete, join
-from mesh.base.messages import ApplicationMessage, LinkMessage, Probe, ProbeAck, kinds
-from mesh.base.wire import encode
-from mesh.transport.base import Lane
+from gossamer.mesh.base.dispatch import Handler, check_complete, join
+from gossamer.mesh.base.messages import ApplicationMessage, LinkMessage, Probe, ProbeAck, kinds
+from gossamer.mesh.base.wire import encode
+from gossamer.transport.base import Lane
 
 
 def nothing(*given: object) -> None:

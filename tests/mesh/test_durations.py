@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from mesh import Agent, HandlerFailed, MembersMissing, NotConfirmed, RequestTimeout, UnknownBlob
-from sim import World
+from gossamer import Agent, HandlerFailed, MembersMissing, NotConfirmed, RequestTimeout, UnknownBlob
+from gossamer.sim import World
 
 TWO = timedelta(seconds=2)
 

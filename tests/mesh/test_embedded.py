@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from mesh import Node, NodeConfig
-from mesh.core.runtime import BULK_BYTES
+from gossamer import Node, NodeConfig
+from gossamer.mesh.core.runtime import BULK_BYTES
 
 VALUE = "x" * 2 * BULK_BYTES  # a member that fetches it counts as catching up with much
 SETTERS = {gc: ("set_threshold", "freeze", "unfreeze", "disable", "enable", "collect"), sys: ("setswitchinterval",)}

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node
-from sim import SimNode, World
+from gossamer import Agent, Node
+from gossamer.sim import SimNode, World
 from tests.mesh.extensions.tasks.support import SECRET, Shop, result_of, submit, waiting_order
 
 
@@ -63,7 +63,7 @@ def test_a_stop_loses_no_kind_of_data(world: World, caplog, own_data: str | None
 
 
 def test_one_warning_at_one_deadline_lists_all_that_is_left(world: World, caplog, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.core.node.HAND_OVER_S", 1.0)
+    monkeypatch.setattr("gossamer.mesh.core.node.HAND_OVER_S", 1.0)
     leaving, other = world.spawn(2, program=program)
     world.run_for(2.0)
     other.stop()

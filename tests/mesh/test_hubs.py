@@ -2,9 +2,9 @@
 
 import pytest
 
-from mesh.protocol import hyparview
-from sim import World
-from sim.extensions.tasks.scenarios.size import living
+from gossamer.mesh.protocol import hyparview
+from gossamer.sim import World
+from gossamer.sim.extensions.tasks.scenarios.size import living
 from tests.sim.extensions.test_size import SPARSE
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))]

@@ -2,12 +2,12 @@
 
 import pytest
 
-from mesh import MemberDown, MemberSuspect, Node
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.protocol.facts import LinkLost
-from sim import World
-from sim.extensions.tasks.scenarios.size import idle_cost
+from gossamer import MemberDown, MemberSuspect, Node
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.facts import LinkLost
+from gossamer.sim import World
+from gossamer.sim.extensions.tasks.scenarios.size import idle_cost
 from tests.mesh.test_hubs import behind_hub
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))]

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, MemberUp, Request
-from sim.world import SimNode, World
+from gossamer import Agent, MemberUp, Request
+from gossamer.sim.world import SimNode, World
 from tests import inside
 
 ITEMS = [0, 1, 2]

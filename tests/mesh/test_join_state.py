@@ -15,7 +15,7 @@ from gossamer import (
     UnknownMember,
 )
 from gossamer.sim import World
-from sim.world import DATA
+from gossamer.sim.world import DATA
 
 agent = Agent("echo")
 

@@ -8,18 +8,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from gossamer.mesh.base.messages import Listen, ProbeFor, ProbeVerdict, Records, Rumour
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.members import MEMBERS_FEW
+from gossamer.mesh.protocol.record import sign
+from gossamer.mesh.protocol.stack import Stack, StackConfig
 from gossamer.sim import World
-from mesh.base.messages import Listen, ProbeFor, ProbeVerdict, Records, Rumour
-from mesh.protocol import effects as fx
-from mesh.protocol.members import MEMBERS_FEW
-from mesh.protocol.record import sign
-from mesh.protocol.stack import Stack, StackConfig
-from mesh.transport.base import MILLISECOND, SECOND, Hint
-from mesh.transport.config import DialerConfig
-from mesh.transport.discovery.lan_multicast_core import RESPONDERS
-from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
-from mesh.transport.identity import Identity
-from mesh.transport.timeouts import STEPS, Countdown
+from gossamer.transport.base import MILLISECOND, SECOND, Hint
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.discovery.lan_multicast_core import RESPONDERS
+from gossamer.transport.discovery.mdns_core import MdnsCore, MdnsMessage
+from gossamer.transport.identity import Identity
+from gossamer.transport.timeouts import STEPS, Countdown
 from tests import inside
 from tests.core_node import MESH, QuickSuite
 from tests.fake_env import FakeEnv

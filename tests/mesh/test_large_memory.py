@@ -5,10 +5,10 @@ import tracemalloc
 
 import pytest
 
-from mesh import Node
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.state.replica.compaction.compactor import compact, spans_of
+from gossamer import Node
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.state.replica.compaction.compactor import compact, spans_of
 from tests import inside
 from tests.mesh.cli.fake_node import eventually
 from tests.transport.sockets import WAIT_S

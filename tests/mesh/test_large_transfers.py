@@ -6,15 +6,15 @@ from collections import Counter
 
 import pytest
 
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.core.snapshot_offers import UNUSED_NS
-from mesh.state.intake.block_fetches import REQUEST_BYTES_MAX, REQUESTS_AHEAD
-from mesh.state.intake.snapshot_transfers import SnapshotTransfers
-from mesh.transport.base import SECOND, Lane
-from mesh.transport.link import EstablishedLink
-from sim.convergence import converged
-from sim.world import World
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.snapshot_offers import UNUSED_NS
+from gossamer.mesh.state.intake.block_fetches import REQUEST_BYTES_MAX, REQUESTS_AHEAD
+from gossamer.mesh.state.intake.snapshot_transfers import SnapshotTransfers
+from gossamer.sim.convergence import converged
+from gossamer.sim.world import World
+from gossamer.transport.base import SECOND, Lane
+from gossamer.transport.link import EstablishedLink
 from tests import inside
 
 COMPACTING = NodeConfig(state=StateConfig(fold_frames=8, durable_every_s=0.3))

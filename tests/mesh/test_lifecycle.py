@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node, NodeConfig
-from mesh.base.errors import AnotherLoop, Closed, MeshError
-from mesh.core.timers import Timers
-from mesh.protocol.facts import EventLoopBlocked, PeerRefused
-from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.spaces import Spaces
-from mesh.transport.base import MILLISECOND, SECOND
-from sim import World
+from gossamer import Agent, Node, NodeConfig
+from gossamer.mesh.base.errors import AnotherLoop, Closed, MeshError
+from gossamer.mesh.core.timers import Timers
+from gossamer.mesh.protocol.facts import EventLoopBlocked, PeerRefused
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.sim import World
+from gossamer.transport.base import MILLISECOND, SECOND
 from tests.fake_env import FakeEnv
 
 WAIT_S = 60.0  # what has not come after a minute never will
@@ -317,7 +317,7 @@ async def test_two_nodes_with_a_copied_data_directory_are_both_told(by: str, tmp
 
 PROGRAM = """
 import asyncio, multiprocessing, os, sys
-from mesh import Node
+from gossamer import Node
 
 common = {"secret": "x", "discovery": False}
 

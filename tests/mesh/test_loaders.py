@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from gossamer import Extension
-from mesh.extensions.tasks.extension import TasksExtension
-from sim import World
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.sim import World
 
 SHARES_STATE = """
 import sys

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from mesh import MemberGone, Message, Node, NotConfirmed, SpaceDropped
+from gossamer import MemberGone, Message, Node, NotConfirmed, SpaceDropped
 
 NEVER_S = 60.0  # for what takes milliseconds, on a machine that does much else
 

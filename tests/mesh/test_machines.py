@@ -6,11 +6,11 @@ from collections import Counter
 import pytest
 
 from gossamer import Agent, Node, NotConfirmed, SpaceNotReady, TaskContext
+from gossamer.mesh.base.machines import machine_from
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.core.disk_reads import DiskReads
 from gossamer.sim import World
-from mesh.base.machines import machine_from
-from mesh.core.diagnosis import diagnose
-from mesh.core.disk_reads import DiskReads
-from mesh.transport.system.machine_ids import linux_ids
+from gossamer.transport.system.machine_ids import linux_ids
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
+from gossamer.mesh.cli.output.member_health import health_cells
+from gossamer.mesh.control.node_requests import Members, diagnosis
+from gossamer.mesh.core import member_health
 from gossamer.sim import World
-from mesh.cli.output.member_health import health_cells
-from mesh.control.node_requests import Members, diagnosis
-from mesh.core import member_health
 
 
 def listed(world: World, host) -> dict[str, dict]:

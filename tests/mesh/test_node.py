@@ -9,14 +9,22 @@ from typing import Any
 
 import pytest
 
-from mesh import Member, Node, Request
-from mesh.base.errors import AmbiguousName, AnotherThread, Closed, NoHandler, NotReached, SpaceReadOnly, UnknownMember
-from mesh.base.messages import Send
-from mesh.base.wire import encode
-from mesh.protocol.facts import MemberDown, MemberUp, StateLost
-from mesh.transport.base import Lane
-from mesh.transport.identity import NodeId
-from sim import World
+from gossamer import Member, Node, Request
+from gossamer.mesh.base.errors import (
+    AmbiguousName,
+    AnotherThread,
+    Closed,
+    NoHandler,
+    NotReached,
+    SpaceReadOnly,
+    UnknownMember,
+)
+from gossamer.mesh.base.messages import Send
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol.facts import MemberDown, MemberUp, StateLost
+from gossamer.sim import World
+from gossamer.transport.base import Lane
+from gossamer.transport.identity import NodeId
 from tests import inside
 
 

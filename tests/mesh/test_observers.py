@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Fact, MemberUp
-from sim.world import World
+from gossamer import Fact, MemberUp
+from gossamer.sim.world import World
 
 
 def test_an_observer_that_raises_is_logged_and_the_node_goes_on(caplog: pytest.LogCaptureFixture) -> None:

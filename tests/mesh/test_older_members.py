@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from mesh.core.extension import Extension
-from mesh.protocol import record, roster
-from mesh.state.members import older as stored
-from mesh.state.replica.model.replay import changes_of
-from mesh.transport.frame import parse
-from sim import SimNode, World
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.protocol import record, roster
+from gossamer.mesh.state.members import older as stored
+from gossamer.mesh.state.replica.model.replay import changes_of
+from gossamer.sim import SimNode, World
+from gossamer.transport.frame import parse
 from tests import inside
 from tests.mesh.state.format_5 import sales_in, some_sales
 

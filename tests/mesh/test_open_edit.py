@@ -11,7 +11,7 @@ import pytest
 
 from gossamer import Agent, Closed, Node
 from gossamer.crdt import Counter, InvalidValue
-from mesh.core import atomic_blocks
+from gossamer.mesh.core import atomic_blocks
 from tests.mesh.extensions.tasks.support import start
 
 

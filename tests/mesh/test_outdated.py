@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from gossamer import MeshUnreachable
-from mesh.control import requests
-from mesh.control.extension import ClientsExtension
-from mesh.core import member_methods
-from mesh.protocol import record, roster
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.core import member_methods
+from gossamer.mesh.protocol import record, roster
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 

@@ -6,10 +6,9 @@ import re
 from contextlib import nullcontext
 from pathlib import Path
 
-import mesh
-from gossamer import Agent, SpaceRemoved
-from mesh.base import own_names
-from sim import World
+from gossamer import Agent, SpaceRemoved, mesh
+from gossamer.mesh.base import own_names
+from gossamer.sim import World
 
 
 def test_a_space_of_the_program_is_listed_and_its_removal_is_reported(world: World) -> None:

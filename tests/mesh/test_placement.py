@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh import NodeId
-from mesh.base.placement import choose, eligible, rank, spread
+from gossamer import NodeId
+from gossamer.mesh.base.placement import choose, eligible, rank, spread
 
 NODES = [NodeId(bytes([each]) * 32) for each in range(12)]
 members = st.lists(st.tuples(st.sampled_from(NODES), st.booleans()), unique_by=lambda each: each[0], min_size=1)

@@ -15,9 +15,9 @@ from types import FrameType
 import pytest
 
 from gossamer import Misuse, Node
-from mesh.core import blocking
-from mesh.transport.system import acquire_interruptibly
-from mesh.transport.system_env import LoopThread
+from gossamer.mesh.core import blocking
+from gossamer.transport.system import acquire_interruptibly
+from gossamer.transport.system_env import LoopThread
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
 WAIT_S = 30.0

@@ -19,7 +19,7 @@ PROGRAM = """
 import asyncio, multiprocessing, signal, sys, threading
 from contextlib import ExitStack
 from gossamer import Agent, Closed, Node, NodeConfig
-from mesh.transport.system import program_end
+from gossamer.transport.system import program_end
 
 program_end.GRACE_S = 0
 

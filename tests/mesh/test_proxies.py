@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from gossamer import MembersMissing, Node, PeerRefused
-from mesh.core.node import system_env
+from gossamer.mesh.core.node import system_env
 from tests.lan.hostile.interceptors import Middle
 
 REMEDY = "must pass TCP through"
@@ -35,7 +35,7 @@ async def test_a_proxy_with_its_own_certificate(caplog):
 
 
 async def test_a_server_that_does_not_know_the_path_of_a_link(monkeypatch):
-    monkeypatch.setattr("mesh.transport.network.websocket.PATH", "/unknown")
+    monkeypatch.setattr("gossamer.transport.network.websocket.PATH", "/unknown")
     async with Node(**LOCAL) as server, Node(bootstrap=f"wss://{server.addresses[0]}/mesh", **LOCAL) as node:
         assert REMEDY in await cause_of_being_alone(node)
 

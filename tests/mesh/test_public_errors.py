@@ -7,15 +7,14 @@ from typing import Any
 
 import pytest
 
-import mesh
-from crdt import InvalidValue
-from mesh import MeshError, Node
-from sim.world import World
+from gossamer import MeshError, Node, mesh
+from gossamer.crdt import InvalidValue
+from gossamer.sim.world import World
 
 
 def test_a_star_import_gives_what_type_checkers_see() -> None:
     names: dict[str, Any] = {}
-    exec("from mesh import *", names)
+    exec("from gossamer import *", names)
     shown = {*mesh.base.errors.__all__, *mesh.protocol.facts.__all__, "Node", "Request", "TypeClash"}
     assert shown <= {*names} and all(names[each] is getattr(mesh, each) for each in shown)
 

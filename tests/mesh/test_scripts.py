@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node, NotConfirmed
-from mesh.extensions.quotas.quota import Quota
-from mesh.protocol.joining import DISCOVERY_S, JOIN_S
-from sim import World
-from sim.node import SimNode
-from sim.world import DATA
+from gossamer import Agent, Node, NotConfirmed
+from gossamer.mesh.extensions.quotas.quota import Quota
+from gossamer.mesh.protocol.joining import DISCOVERY_S, JOIN_S
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
+from gossamer.sim.world import DATA
 
 
 def quota(node: Node) -> Quota:

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mesh.core.second_process import PROBE_NS, SecondProcesses
-from mesh.transport.handshake import Proven
-from mesh.transport.identity import NodeId
+from gossamer.mesh.core.second_process import PROBE_NS, SecondProcesses
+from gossamer.transport.handshake import Proven
+from gossamer.transport.identity import NodeId
 from tests.fake_env import FakeEnv
 
 PEER = NodeId(bytes(32))

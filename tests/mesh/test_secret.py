@@ -12,12 +12,10 @@ from typing import Any
 
 import pytest
 
-import mesh
-from gossamer import Client, MeshUnreachable
-from mesh import MeshError, Node, PeerMisbehaved
-from sim.convergence import converged
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer import Client, MeshError, MeshUnreachable, Node, PeerMisbehaved, mesh
+from gossamer.sim.convergence import converged
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 WAYS: list[dict[str, Any]] = [{}, {"secret": "the first"}, {"open": True}, {"secret": "the second"}]
 

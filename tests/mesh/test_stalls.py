@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from sim import World
+from gossamer.sim import World
 
 SEEDS = range(6)
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from gossamer import Agent, AnotherThread, Node, Space
 from gossamer.crdt import Document
-from mesh import Agent, AnotherThread, Node, Space
-from mesh.messaging.topics.group import Group
+from gossamer.mesh.messaging.topics.group import Group
 
 ARGUMENTS: dict[str, tuple[Any, ...]] = {
     "bridge": ("redis://127.0.0.1:1/0?stream=orders", "task:order"),

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.waits import RECHECK_S, Progress, retry, wait_for_event, wait_until
-from mesh.protocol.joining import CATCH_UP_S, JOIN_S
-from mesh.transport.upkeep import CURRENT, next_of
-from sim import World
+from gossamer.mesh.base.waits import RECHECK_S, Progress, retry, wait_for_event, wait_until
+from gossamer.mesh.protocol.joining import CATCH_UP_S, JOIN_S
+from gossamer.sim import World
+from gossamer.transport.upkeep import CURRENT, next_of
 from tests import inside
 
 

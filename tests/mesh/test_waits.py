@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, MeshError, Request, TaskContext
-from sim.world import SimNode, World
+from gossamer import Agent, MeshError, Request, TaskContext
+from gossamer.sim.world import SimNode, World
 
 FOREVER = 1e9
 AGAIN_S = 60.0  # longer than anything is tried again

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from gossamer import Agent, Client, ControlSocket, Node
-from mesh.base.urls.url import Url
-from mesh.extensions.http.tls import Tls
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.http.tls import Tls
 from tests.mesh.extensions.gateway.certificates import Authority
 
 pytestmark = pytest.mark.posix

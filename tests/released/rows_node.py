@@ -9,8 +9,8 @@ import sys
 from dataclasses import asdict, dataclass, field
 from unittest.mock import patch
 
-from crdt.engine.creations import Creations
 from gossamer import Node, NodeConfig, StateConfig
+from gossamer.crdt.engine.creations import Creations
 
 TROUBLE = ("SpaceStalled", "PeerMisbehaved", "StateDiverged")
 
@@ -71,7 +71,7 @@ class Shop:
 
     async def stored(self, space: str) -> dict:
         """How the checkout has stored the space."""
-        from crdt.engine.paging import blocks_in
+        from gossamer.crdt.engine.paging import blocks_in
         from tests import inside
 
         state = inside.replica(self.node.space(space)).state

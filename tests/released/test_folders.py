@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
 from tests.mesh.extensions.folders.machines import Machine
 
 pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.timeout(900)]

@@ -8,7 +8,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from sim import World, scenario
+from gossamer.sim import World, scenario
 from tests.sim.toy import Toy
 
 TOLD: list[int] = []

@@ -26,9 +26,9 @@ from typing import Any
 import nacl.signing
 import pytest
 
-from sim import NodeFailed, NotSimulated, World, scenario
-from sim.loop import step_timeout
-from sim.loop.clock import EPOCH
+from gossamer.sim import NodeFailed, NotSimulated, World, scenario
+from gossamer.sim.loop import step_timeout
+from gossamer.sim.loop.clock import EPOCH
 
 
 class App:
@@ -242,8 +242,8 @@ def test_as_completed_yields_in_an_order_the_seed_decides() -> None:
 
 
 def test_a_small_frame_is_read_once_for_all_nodes_of_a_world_and_never_instead_of_another() -> None:
-    from mesh.state.replica.model.replay import changes_of
-    from mesh.transport import frame as frames
+    from gossamer.mesh.state.replica.model.replay import changes_of
+    from gossamer.transport import frame as frames
     from tests.transport.test_frame import sealed
 
     one, other = sealed(), sealed(items=(b"\x93\x00\x00\x91\x93\x01\xa1x\x01",), count=1)

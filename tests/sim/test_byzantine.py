@@ -8,11 +8,11 @@ from typing import Any, get_args
 
 import pytest
 
-from mesh.base.messages import BLOCK_DATA_BYTES
-from mesh.state.intake.authorization import Authorization
-from sim import World
-from sim.chaos.byzantine import AGAINST_RIGHTS, Manner, corrupt, swap
-from sim.scenarios.rights import invited
+from gossamer.mesh.base.messages import BLOCK_DATA_BYTES
+from gossamer.mesh.state.intake.authorization import Authorization
+from gossamer.sim import World
+from gossamer.sim.chaos.byzantine import AGAINST_RIGHTS, Manner, corrupt, swap
+from gossamer.sim.scenarios.rights import invited
 
 
 class WithMethod:

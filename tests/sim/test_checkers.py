@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.types.bounded import Bounded
-from sim import SimNode, World
-from sim.checkers import (
+from gossamer.crdt.types.bounded import Bounded
+from gossamer.sim import SimNode, World
+from gossamer.sim.checkers import (
     Answer,
     Causality,
     Diverged,
@@ -26,9 +26,9 @@ from sim.checkers import (
     connected,
     linearizable,
 )
-from sim.checkers.counting import SUMS_MAX
-from sim.checkers.losses import LastCopy, Losses
-from sim.checkers.steps import Steps
+from gossamer.sim.checkers.counting import SUMS_MAX
+from gossamer.sim.checkers.losses import LastCopy, Losses
+from gossamer.sim.checkers.steps import Steps
 from tests import inside
 
 

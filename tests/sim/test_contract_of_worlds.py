@@ -7,8 +7,8 @@ from typing import assert_type
 
 import pytest
 
-from mesh import Node, NodeConfig
-from sim import NeverFired, World, converged, scenario
+from gossamer import Node, NodeConfig
+from gossamer.sim import NeverFired, World, converged, scenario
 
 
 def test_a_world_and_its_faults() -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sim import World
-from sim.checkers.overlay import connected
+from gossamer.sim import World
+from gossamer.sim.checkers.overlay import connected
 from tests import inside
 
 

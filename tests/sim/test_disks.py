@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sim.world import World
+from gossamer.sim.world import World
 from tests.sim.toy import pair
 
 

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from gossamer.sim import Nemesis, Plan, World
-from sim.scenario import find
+from gossamer.sim.scenario import find
 
 pytest_plugins = ["pytester"]
 

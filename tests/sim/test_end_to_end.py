@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from sim import SimNode, World
-from sim.checkers import check_clocks, converged
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim import SimNode, World
+from gossamer.sim.checkers import check_clocks, converged
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 
 ROOT = Path(__file__).parents[2]
 

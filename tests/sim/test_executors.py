@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from sim import World, scenario
-from sim.tools.swarm import Result, SeedBatch, run_in_subprocess, swarm
+from gossamer.sim import World, scenario
+from gossamer.sim.tools.swarm import Result, SeedBatch, run_in_subprocess, swarm
 
 STORIES = Path(__file__).with_name("toy_scenarios.py")
 NAME = f"{STORIES}::breaks-sometimes"
@@ -74,7 +74,7 @@ def test_a_seed_that_ends_its_process_breaks_and_the_others_run() -> None:
 
 
 def test_a_worker_without_the_file_says_so(tmp_path: Path) -> None:
-    from sim.scenario import UnknownScenario
+    from gossamer.sim.scenario import UnknownScenario
 
     with pytest.raises(UnknownScenario, match="no file"):
         run_in_subprocess(SeedBatch(str(tmp_path / "missing.py"), (1,), 0.0))

@@ -139,7 +139,7 @@ def fails(world):
 def test_a_worker_that_is_stopped_during_a_fork_exits(moment):
     program = f"""
 import os, signal, time
-from sim.base.forks import exit_with_child, run_forked
+from gossamer.sim.base.forks import exit_with_child, run_forked
 signal.signal(signal.SIGTERM, exit_with_child)
 os.register_at_fork({moment}=lambda: signal.raise_signal(signal.SIGTERM))
 print("forking")

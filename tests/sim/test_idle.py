@@ -13,11 +13,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, AuditConfig, Client, LockTimeout, Node, NodeConfig, TaskContext, TaskFailed, UnknownTask
-from mesh.transport.upkeep import Upkeep
-from sim import World
-from sim.base.errors import Deadlock
-from sim.extensions.tasks.endurance import survives
-from sim.running import NotReached
+from gossamer.sim import World
+from gossamer.sim.base.errors import Deadlock
+from gossamer.sim.extensions.tasks.endurance import survives
+from gossamer.sim.running import NotReached
+from gossamer.transport.upkeep import Upkeep
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 SECRET = "the secret of a world"

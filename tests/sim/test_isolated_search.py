@@ -19,7 +19,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer.sim import Nemesis, NodeFailed, Plan, Planned, World, draw_plan
-from sim.chaos.nemesis import SIGTERM_GRACE_S
+from gossamer.sim.chaos.nemesis import SIGTERM_GRACE_S
 
 SECOND = 10**9
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from sim.checkers.linearizability import NEVER, Answer, Model, Operation, linearizable, register
+from gossamer.sim.checkers.linearizability import NEVER, Answer, Model, Operation, linearizable, register
 
 pytestmark = pytest.mark.pure
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from gossamer.sim import World
-from sim.base.forks import CAN_FORK
+from gossamer.sim.base.forks import CAN_FORK
 
 # How an add-on reaches Django's class ``Signal``: its import, and an expression.
 HOLDS = {

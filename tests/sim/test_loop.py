@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from sim.base.errors import Deadlock, Livelock, NotSimulated
-from sim.base.seed import Seed
-from sim.loop.loop import SimLoop
+from gossamer.sim.base.errors import Deadlock, Livelock, NotSimulated
+from gossamer.sim.base.seed import Seed
+from gossamer.sim.loop.loop import SimLoop
 
 ROOT = Path(__file__).parents[2]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sim.scenario import find
+from gossamer.sim.scenario import find
 from tests.sim.mutants import MUTANTS
 
 SLOW = {

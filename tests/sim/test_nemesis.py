@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.transport.base import SECOND
-from sim import World
-from sim.base import shapes
-from sim.base.plan import Plan, Planned
-from sim.chaos.draws import CLASSES, SWIZZLE_LEAST_NS, draw_plan
-from sim.chaos.nemesis import Nemesis
+from gossamer.sim import World
+from gossamer.sim.base import shapes
+from gossamer.sim.base.plan import Plan, Planned
+from gossamer.sim.chaos.draws import CLASSES, SWIZZLE_LEAST_NS, draw_plan
+from gossamer.sim.chaos.nemesis import Nemesis
+from gossamer.transport.base import SECOND
 from tests.sim.toy import Toy
 
 NAMES = [f"n{number}" for number in range(1, 13)]

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from gossamer.sim import Nemesis, Plan, World, draw_plan
-from sim.outcome import Outcome
-from sim.tools.shrink import Shrinker
+from gossamer.sim.outcome import Outcome
+from gossamer.sim.tools.shrink import Shrinker
 from tests.sim.planted import meshes, services, storage  # noqa: F401 - they fill ``APPS``
 from tests.sim.planted.support import APPS, PORT, BugFound, call, repeat, scenario_of
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim import NodeFailed, NotReached, World, scenario
-from sim.process.stacks import STACKS_MAX
-from sim.tools.record import Recorder
-from sim.tools.report import data_of
+from gossamer.sim.process.stacks import STACKS_MAX
+from gossamer.sim.tools.record import Recorder
+from gossamer.sim.tools.report import data_of
 
 IMPORTS = "import asyncio, contextlib, os, queue, socket, sys, threading, time\n"
 RUN = "\nasyncio.run(main())"

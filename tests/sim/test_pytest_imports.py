@@ -35,7 +35,7 @@ def test_world(world):
 
 def test_shipped_tests():
     import mesh.extensions.gateway.backends.suite, sim.scenarios.calm
-    assert {"mesh.extensions.gateway.backends.suite", "sim.scenarios.calm"} <= rewritten()
+    assert {"gossamer.mesh.extensions.gateway.backends.suite", "gossamer.sim.scenarios.calm"} <= rewritten()
 """
     run(pytester, monkeypatch, test, conftest="from gossamer import Node").assert_outcomes(passed=2)
 

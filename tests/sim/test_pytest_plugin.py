@@ -6,17 +6,17 @@ import pytest
 from hypothesis import Phase, find, given, settings
 from hypothesis import strategies as st
 
-from sim import World, converged
-from sim.base.plan import Planned
-from sim.chaos.draws import CLASSES
-from sim.chaos.nemesis import Nemesis
-from sim.chaos.strategies import schedules
+from gossamer.sim import World, converged
+from gossamer.sim.base.plan import Planned
+from gossamer.sim.chaos.draws import CLASSES
+from gossamer.sim.chaos.nemesis import Nemesis
+from gossamer.sim.chaos.strategies import schedules
 from tests.sim.toy import Toy
 
 pytest_plugins = ["pytester"]
 
 THEIRS = """
-from sim import scenario
+from gossamer.sim import scenario
 from tests.sim.toy import Toy
 
 @scenario(nodes=2, program=Toy, seeds=[0])

@@ -15,8 +15,8 @@ import pytest
 
 from gossamer import Node
 from gossamer.sim import World
-from sim.base import python_version
-from sim.sockets.loop import KernelLoop
+from gossamer.sim.base import python_version
+from gossamer.sim.sockets.loop import KernelLoop
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 

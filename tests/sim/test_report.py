@@ -16,15 +16,15 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.errors import HandlerFailed
-from mesh.messaging.content.received import Request
-from sim import World, scenario
-from sim.base.plan import Plan
-from sim.scenario import find
-from sim.scenarios.split import everybody_sees_everybody
-from sim.tools.cli import group
-from sim.tools.record import Recorder, shown
-from sim.tools.report import MESSAGES, data_of, inert, page
+from gossamer.mesh.base.errors import HandlerFailed
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.sim import World, scenario
+from gossamer.sim.base.plan import Plan
+from gossamer.sim.scenario import find
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.tools.cli import group
+from gossamer.sim.tools.record import Recorder, shown
+from gossamer.sim.tools.report import MESSAGES, data_of, inert, page
 
 EVIL = "</script><img src=x onerror=alert(1)><!--\u2028&"
 

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from sim import scenario
-from sim.tools.record import Recorder
-from sim.tools.report import data_of, page
+from gossamer.sim import scenario
+from gossamer.sim.tools.record import Recorder
+from gossamer.sim.tools.report import data_of, page
 from tests.sim.test_report import CHROMIUM, browsed
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no chromium here to open the page with")]

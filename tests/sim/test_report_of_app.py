@@ -12,9 +12,9 @@ import pytest
 from aiohttp import web
 
 from gossamer import Agent, Node, TaskContext
-from sim import scenario
-from sim.tools.record import Recorder
-from sim.tools.report import MESSAGES, UPKEEP, data_of, page
+from gossamer.sim import scenario
+from gossamer.sim.tools.record import Recorder
+from gossamer.sim.tools.report import MESSAGES, UPKEEP, data_of, page
 from tests.sim.sockets.apps import contexts, forever
 from tests.sim.test_report import CHROMIUM, browsed
 

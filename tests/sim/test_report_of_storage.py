@@ -6,10 +6,10 @@ import re
 import pytest
 
 from gossamer.sim import Plan
-from sim.scenario import find
-from sim.tools.record import Recorder
-from sim.tools.report import data_of, page
-from sim.tools.shrink import Shrinker
+from gossamer.sim.scenario import find
+from gossamer.sim.tools.record import Recorder
+from gossamer.sim.tools.report import data_of, page
+from gossamer.sim.tools.shrink import Shrinker
 from tests.sim.test_report import CHROMIUM, browsed
 from tests.sim.test_report_of_app import rows
 

@@ -10,17 +10,17 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from mesh.base.errors import MeshError
-from mesh.messaging.content.received import Request
-from sim import World, scenario
-from sim.base.errors import SimError
-from sim.scenario import UnknownScenario, find, shipped
-from sim.scenarios import retired
-from sim.tools.cli import group
-from sim.tools.determinism import check
-from sim.tools.shrink import Size
-from sim.tools.summary import Summary
-from sim.tools.swarm import is_checked, swarm
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.sim import World, scenario
+from gossamer.sim.base.errors import SimError
+from gossamer.sim.scenario import UnknownScenario, find, shipped
+from gossamer.sim.scenarios import retired
+from gossamer.sim.tools.cli import group
+from gossamer.sim.tools.determinism import check
+from gossamer.sim.tools.shrink import Size
+from gossamer.sim.tools.summary import Summary
+from gossamer.sim.tools.swarm import is_checked, swarm
 from tests.sim.toy import Toy
 from tests.sim.toy_scenarios import breaks_sometimes, holds
 
@@ -187,7 +187,7 @@ def test_names_are_found_or_the_error_says_what_there_is() -> None:
 
 
 PACKED = """
-from sim import scenario
+from gossamer.sim import scenario
 from tests.sim.toy import Toy
 {imports}
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from sim.base.plan import load
-from sim.extensions.tasks.scenarios import site
-from sim.scenario import find, scenario, shipped
-from sim.scenarios.chaos import run_chaos
-from sim.world import World
+from gossamer.sim.base.plan import load
+from gossamer.sim.extensions.tasks.scenarios import site
+from gossamer.sim.scenario import find, scenario, shipped
+from gossamer.sim.scenarios.chaos import run_chaos
+from gossamer.sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]

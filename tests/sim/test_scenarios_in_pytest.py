@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim import SimNode, World, scenario
+from gossamer.sim import SimNode, World, scenario
 from tests.sim.toy import Toy
 
 toys = scenario(nodes=2, program=Toy, seeds=range(2))

@@ -11,13 +11,13 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sim import World, scenario
-from sim.base.plan import BadReplay, Broke, Plan, Planned, load
-from sim.chaos.draws import CLASSES
-from sim.scenario import find
-from sim.scenarios.chaos import chaos
-from sim.tools.cli import group
-from sim.tools.shrink import Holds, Shrinker
+from gossamer.sim import World, scenario
+from gossamer.sim.base.plan import BadReplay, Broke, Plan, Planned, load
+from gossamer.sim.chaos.draws import CLASSES
+from gossamer.sim.scenario import find
+from gossamer.sim.scenarios.chaos import chaos
+from gossamer.sim.tools.cli import group
+from gossamer.sim.tools.shrink import Holds, Shrinker
 from tests.sim.toy import Toy
 
 NAMES = st.text("abc.#-0129", min_size=1, max_size=8)

@@ -8,9 +8,9 @@ import pytest
 from click.testing import CliRunner
 
 from gossamer.sim import Nemesis, draw_plan, scenario
-from sim.base.plan import Plan, Planned
-from sim.tools.cli import group
-from sim.tools.shrink import Shrinker
+from gossamer.sim.base.plan import Plan, Planned
+from gossamer.sim.tools.cli import group
+from gossamer.sim.tools.shrink import Shrinker
 
 
 @scenario()

@@ -5,9 +5,9 @@ from heapq import heappop
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sim.base.occurrence import Occurrence
-from sim.loop.calendar import PAGE_BITS, Calendar
-from sim.machine.storage import Table
+from gossamer.sim.base.occurrence import Occurrence
+from gossamer.sim.loop.calendar import PAGE_BITS, Calendar
+from gossamer.sim.machine.storage import Table
 
 spans = st.builds(lambda pages, rest: max(0, (pages << PAGE_BITS) + rest), st.integers(0, 4), st.integers(-2, 2))
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from gossamer.sim import Nemesis, Plan, World, draw_plan, scenario
-from sim.scenarios.script import ScriptRun, ScriptScenario
+from gossamer.sim.scenarios.script import ScriptRun, ScriptScenario
 
 SEEDS = range(20)
 

@@ -6,8 +6,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from sim import Fault, SimNode, World, check_clocks, converged
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim import Fault, SimNode, World, check_clocks, converged
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 
 NODES = 3
 WHO = st.integers(0, NODES - 1)

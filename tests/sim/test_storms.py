@@ -13,10 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer.sim import Nemesis, Plan, World, draw_plan, swarm
-from sim.chaos.draws import CLASSES, ON_REQUEST
-from sim.scenario import find
-from sim.scenarios.script import ScriptRun
-from sim.tools.cli import group
+from gossamer.sim.chaos.draws import CLASSES, ON_REQUEST
+from gossamer.sim.scenario import find
+from gossamer.sim.scenarios.script import ScriptRun
+from gossamer.sim.tools.cli import group
 
 pytest_plugins = ["pytester"]
 

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from sim.scenario import find
-from sim.tools import sweep
+from gossamer.sim.scenario import find
+from gossamer.sim.tools import sweep
 from tests.sim.test_storms import sim
 
 SCENARIO = """

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim import NodeFailed, World
-from sim.base.plan import TARGETED, Planned
-from sim.servers.scratch import Scratch
-from sim.tools.silence import silent_hosts
+from gossamer.sim.base.plan import TARGETED, Planned
+from gossamer.sim.servers.scratch import Scratch
+from gossamer.sim.tools.silence import silent_hosts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="sends real signals")
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from gossamer import AnotherThread
 from gossamer.sim import NodeFailed, World
-from sim.loop import step_timeout
+from gossamer.sim.loop import step_timeout
 
 MACHINES = {"host": lambda world: world.host("a"), "spawned": lambda world: world.spawn(1)[0]}
 on_both = pytest.mark.parametrize("machine", MACHINES.values(), ids=MACHINES)

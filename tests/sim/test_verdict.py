@@ -28,8 +28,8 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, MemoryBroker, Node, TaskContext
 from gossamer.sim import NodeFailed, NotSimulated, World, converged, everybody_sees_everybody, scenario, survives
-from sim.loop.clock import EPOCH
-from sim.remarks import RECENT
+from gossamer.sim.loop.clock import EPOCH
+from gossamer.sim.remarks import RECENT
 from tests.sim.toy import Toy
 
 pytest_plugins = ["pytester"]

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from gossamer.sim import World, swarm
-from sim.tools.cli import group
+from gossamer.sim.tools.cli import group
 
 
 async def server(address):

@@ -12,9 +12,9 @@ from random import Random
 
 import pytest
 
-from sim.base.forks import ChildDied
-from sim.tools import worker_pool
-from sim.tools.worker_pool import WorkerPool
+from gossamer.sim.base.forks import ChildDied
+from gossamer.sim.tools import worker_pool
+from gossamer.sim.tools.worker_pool import WorkerPool
 
 
 def perform(item):

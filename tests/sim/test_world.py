@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from mesh.transport.base import SECOND, DialFault
-from sim.base.errors import Gone
-from sim.base.plan import Broke, Plan
-from sim.node import SimNode
-from sim.world import NeverFired, NodeFailed, NotReached, World
+from gossamer.sim.base.errors import Gone
+from gossamer.sim.base.plan import Broke, Plan
+from gossamer.sim.node import SimNode
+from gossamer.sim.world import NeverFired, NodeFailed, NotReached, World
+from gossamer.transport.base import SECOND, DialFault
 from tests.sim.toy import Toy, pair
 
 ROOT = Path(__file__).parents[2]

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from mesh.transport.base import SECOND, Announcement, Conduit, DialFailed, Env, Hint
-from sim.node import SimNode
-from sim.world import World
+from gossamer.sim.node import SimNode
+from gossamer.sim.world import World
+from gossamer.transport.base import SECOND, Announcement, Conduit, DialFailed, Env, Hint
 
 TAG = b"toy-mesh"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sim import World, scenario
+from gossamer.sim import World, scenario
 from tests.sim.toy import Toy
 
 

@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from mesh.transport.base import Announcement, DialFailed, Hint
-from mesh.transport.discovery.lan_multicast import LanMulticast
-from mesh.transport.discovery.mdns import MulticastDns
-from mesh.transport.identity import ED25519, Identity, verify
-from mesh.transport.network.interfaces import Interface, system_interfaces
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.base import Announcement, DialFailed, Hint
+from gossamer.transport.discovery.lan_multicast import LanMulticast
+from gossamer.transport.discovery.mdns import MulticastDns
+from gossamer.transport.identity import ED25519, Identity, verify
+from gossamer.transport.network.interfaces import Interface, system_interfaces
+from gossamer.transport.system_env import SystemEnv
 from tests.transport.sockets import WAIT_S
 
 MESH_ID = b"i" * 16

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from mesh.transport.base import MILLISECOND
-from mesh.transport.config import DialerConfig
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
-from mesh.transport.memory import MemoryNetwork, MemoryTransport
-from mesh.transport.mesh_keys import admission
-from mesh.transport.opening import Refusal
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.memory import MemoryNetwork, MemoryTransport
+from gossamer.transport.mesh_keys import admission
+from gossamer.transport.opening import Refusal
 from tests import inside
 from tests.fake_env import FakeEnv, FastSuite
 

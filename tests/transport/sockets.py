@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from mesh.transport.base import SECOND, Conduit, DialFailed
-from mesh.transport.network.listener import WebSocketListener
-from mesh.transport.network.websocket import WebSocketTransport
+from gossamer.transport.base import SECOND, Conduit, DialFailed
+from gossamer.transport.network.listener import WebSocketListener
+from gossamer.transport.network.websocket import WebSocketTransport
 
 WAIT_S = 60.0  # what has not come after a minute never will
 

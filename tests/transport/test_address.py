@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.address import is_loopback, is_public, join_address, read_address, read_addresses, split_address
-from mesh.transport.base import Hint
-from mesh.transport.discovery import Bootstrap
-from mesh.transport.network.interfaces import INTERFACES_MAX, Interface, reachable_hosts, system_interfaces, usable
+from gossamer.transport.address import is_loopback, is_public, join_address, read_address, read_addresses, split_address
+from gossamer.transport.base import Hint
+from gossamer.transport.discovery import Bootstrap
+from gossamer.transport.network.interfaces import INTERFACES_MAX, Interface, reachable_hosts, system_interfaces, usable
 from tests.transport.discovery import announcement, identity
 
 HOSTS = st.one_of(

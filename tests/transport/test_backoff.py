@@ -5,7 +5,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.transport.backoff import Backoff, pause_after
+from gossamer.transport.backoff import Backoff, pause_after
 
 
 @given(st.floats(0.001, 10), st.floats(0.001, 1e6), st.integers())

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.transport.bounded_dict import BoundedDict
 
 STEPS = st.lists(st.tuples(st.sampled_from(["__setitem__", "setdefault", "set_newest"]), st.integers(0, 5)))
 

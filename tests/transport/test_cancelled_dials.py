@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from mesh.transport.base import SECOND
-from mesh.transport.network.certificate import server_context
-from mesh.transport.network.websocket import WebSocketTransport
+from gossamer.transport.base import SECOND
+from gossamer.transport.network.certificate import server_context
+from gossamer.transport.network.websocket import WebSocketTransport
 from tests import inside
 
 TRIES = 48

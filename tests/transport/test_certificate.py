@@ -4,7 +4,7 @@ import asyncio
 
 from cryptography import x509
 
-from mesh.transport.network.certificate import binding_of, client_context, server_context
+from gossamer.transport.network.certificate import binding_of, client_context, server_context
 
 
 async def test_a_listener_presents_a_new_valid_self_signed_certificate():

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.codec import CONTAINERS_MAX, DEPTH_MAX, VALUE_BYTES_MAX, decode_value, encode_value
-from mesh.transport.errors import ValueRefused
+from gossamer.transport.codec import CONTAINERS_MAX, DEPTH_MAX, VALUE_BYTES_MAX, decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
 
 PLAIN = (
     st.none() | st.booleans() | st.integers(-(1 << 63), (1 << 64) - 1) | st.floats(allow_nan=False)

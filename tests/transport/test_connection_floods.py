@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from mesh.transport.base import MILLISECOND, Conduit, DialFailed, Hint
-from mesh.transport.config import DialerConfig
-from mesh.transport.identity import Identity
-from mesh.transport.memory import MemoryTransport
-from mesh.transport.mesh_keys import admission
+from gossamer.transport.base import MILLISECOND, Conduit, DialFailed, Hint
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.identity import Identity
+from gossamer.transport.memory import MemoryTransport
+from gossamer.transport.mesh_keys import admission
 from tests import inside
 from tests.transport.memory_network import Net, Node
 
@@ -118,7 +118,7 @@ def test_at_most_sixteen_dials_and_wishes_go_first() -> None:
 
 
 def test_links_for_the_overlay_have_a_limit_too(monkeypatch) -> None:
-    monkeypatch.setattr("mesh.transport.dialing.dialer.OVERLAY_LINKS_EXTRA", 3)
+    monkeypatch.setattr("gossamer.transport.dialing.dialer.OVERLAY_LINKS_EXTRA", 3)
     net = Net(config=DialerConfig(open_links_max=2))
     hub = Node(net, "hub")
     for number in range(8):

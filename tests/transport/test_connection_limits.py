@@ -11,11 +11,11 @@ import ssl
 import aiohttp
 import pytest
 
-from mesh.transport.base import DialFailed, DialFault
-from mesh.transport.network import connection_limits
-from mesh.transport.network.certificate import client_context
-from mesh.transport.network.conduit import PATH, WebSocketConduit
-from mesh.transport.network.interfaces import Interface, system_interfaces
+from gossamer.transport.base import DialFailed, DialFault
+from gossamer.transport.network import connection_limits
+from gossamer.transport.network.certificate import client_context
+from gossamer.transport.network.conduit import PATH, WebSocketConduit
+from gossamer.transport.network.interfaces import Interface, system_interfaces
 from tests import inside
 from tests.transport.sockets import WAIT_S, End, Net
 
@@ -198,7 +198,7 @@ async def test_a_crowd_of_half_open_connections_does_not_keep_nodes_out(net: Net
 async def test_a_full_house_makes_room_by_cutting_goodbyes_short_and_else_says_so(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.transport.network.listener.CONDUITS_MAX", 2)
+    monkeypatch.setattr("gossamer.transport.network.listener.CONDUITS_MAX", 2)
     listener = await net.listen()
     (one, other), _ = await net.open(listener), await net.open(listener)
     refused = await net.dial(listener.addresses[0])

@@ -7,7 +7,7 @@ import tracemalloc
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.runtime.deadlines import Deadlines
+from gossamer.transport.runtime.deadlines import Deadlines
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):

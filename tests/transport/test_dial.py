@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from mesh.transport.base import SECOND, DialFailed, DialFault
+from gossamer.transport.base import SECOND, DialFailed, DialFault
 from tests.transport.sockets import WAIT_S, End, Net
 
 
@@ -70,7 +70,7 @@ async def test_the_outcome_never_comes_inside_the_call(net: Net) -> None:
 
 
 async def test_one_party_cannot_redirect_a_dial(net: Net) -> None:
-    from mesh.transport.network.certificate import server_context
+    from gossamer.transport.network.certificate import server_context
 
     async def elsewhere(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")

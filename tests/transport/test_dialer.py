@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.transport.base import Hint, Lane
-from mesh.transport.config import DialerConfig
-from mesh.transport.identity import Identity
+from gossamer.transport.base import Hint, Lane
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.identity import Identity
 from tests import inside
 from tests.transport.memory_network import Net, Node
 

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.base import FRAME_BYTES_MAX
-from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, ITEMS_MAX, PURPOSE, SignedFrame, is_signed_frame, parse, parse_stub, seal
-from mesh.transport.identity import ED25519, Identity, verify
-from mesh.transport.mesh_keys import admission
+from gossamer.transport.base import FRAME_BYTES_MAX
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.frame import GENESIS, ITEMS_MAX, PURPOSE, SignedFrame, is_signed_frame, parse, parse_stub, seal
+from gossamer.transport.identity import ED25519, Identity, verify
+from gossamer.transport.mesh_keys import admission
 
 MESH = admission("m", secret=None, open=True)
 OTHER = admission("n", secret=None, open=True)

@@ -4,9 +4,9 @@ import gc
 
 import pytest
 
-from mesh import Node, NodeConfig
-from mesh.transport.runtime import switch_interval
-from mesh.transport.runtime.switch_interval import TUNING
+from gossamer import Node, NodeConfig
+from gossamer.transport.runtime import switch_interval
+from gossamer.transport.runtime.switch_interval import TUNING
 
 USUAL = (100, 2, 3)
 

@@ -8,16 +8,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mesh.base.messages import Post, Request, Send
-from mesh.base.wire import encode
-from mesh.messaging.content.metadata import Context, Trace
-from mesh.transport.base import Lane
-from mesh.transport.codec import encode_value
-from mesh.transport.frame import GENESIS, KIND_TOPIC, seal
-from mesh.transport.handshake import Handshake
-from mesh.transport.identity import Identity
-from mesh.transport.lanes import Lanes, LanesConfig
-from mesh.transport.mesh_keys import admission
+from gossamer.mesh.base.messages import Post, Request, Send
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.messaging.content.metadata import Context, Trace
+from gossamer.transport.base import Lane
+from gossamer.transport.codec import encode_value
+from gossamer.transport.frame import GENESIS, KIND_TOPIC, seal
+from gossamer.transport.handshake import Handshake
+from gossamer.transport.identity import Identity
+from gossamer.transport.lanes import Lanes, LanesConfig
+from gossamer.transport.mesh_keys import admission
 
 PAGE = Path(__file__).with_name("golden_vectors.md")
 ALICE, BOB = Identity(b"\x01" * 32), Identity(b"\x02" * 32)  # of these seeds

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.errors import (
+from gossamer.transport.errors import (
     BadProof,
     Declined,
     HandshakeError,
@@ -23,9 +23,9 @@ from mesh.transport.errors import (
     WrongSecret,
     WrongVersion,
 )
-from mesh.transport.handshake import MESSAGE_BYTES_MAX, Answer, Core, Handshake, Hello, Welcome, refusal
-from mesh.transport.identity import ED25519, Identity, Mesh, Suite
-from mesh.transport.mesh_keys import SECRET_BITS, admission, new_secret, spelled
+from gossamer.transport.handshake import MESSAGE_BYTES_MAX, Answer, Core, Handshake, Hello, Welcome, refusal
+from gossamer.transport.identity import ED25519, Identity, Mesh, Suite
+from gossamer.transport.mesh_keys import SECRET_BITS, admission, new_secret, spelled
 from tests import inside
 from tests.fake_env import FastSuite
 

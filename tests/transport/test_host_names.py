@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Node
-from mesh.transport.network.host_names import THREADS_MAX, HostAddress, HostResolver
+from gossamer import Node
+from gossamer.transport.network.host_names import THREADS_MAX, HostAddress, HostResolver
 from tests.transport.sockets import WAIT_S
 
 LOOPBACK = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))]

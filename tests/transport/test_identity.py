@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.transport.identity import ED25519, Identity, NodeId, Origin, fingerprint, signed_bytes, verify
+from gossamer.transport.identity import ED25519, Identity, NodeId, Origin, fingerprint, signed_bytes, verify
 
 PURPOSES = (b"frame", b"link", b"scout", b"member", b"snapshot", b"")
 MESHES = (bytes(16), bytes(15) + b"\x01", bytes(8))

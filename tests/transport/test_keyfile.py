@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from mesh.transport.errors import KeyFileUnsafe
-from mesh.transport.identity import Identity
-from mesh.transport.keyfile import KEY_FILE, load_or_create_seed, read_identity
-from mesh.transport.system.private_files import make_private
+from gossamer.transport.errors import KeyFileUnsafe
+from gossamer.transport.identity import Identity
+from gossamer.transport.keyfile import KEY_FILE, load_or_create_seed, read_identity
+from gossamer.transport.system.private_files import make_private
 
 
 def drawn(count: int) -> bytes:

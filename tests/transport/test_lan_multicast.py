@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.base import MILLISECOND, SECOND, Hint
-from mesh.transport.discovery import lan_multicast_core
-from mesh.transport.discovery.lan_multicast import LanMulticast
-from mesh.transport.discovery.lan_multicast_core import (
+from gossamer.transport.base import MILLISECOND, SECOND, Hint
+from gossamer.transport.discovery import lan_multicast_core
+from gossamer.transport.discovery.lan_multicast import LanMulticast
+from gossamer.transport.discovery.lan_multicast_core import (
     ASK_SLOWEST_NS,
     DATAGRAM_BYTES_MAX,
     REMEMBERED,
@@ -25,9 +25,9 @@ from mesh.transport.discovery.lan_multicast_core import (
     NodeFound,
     SendAnswer,
 )
-from mesh.transport.identity import NodeId
-from mesh.transport.network.interfaces import Interface
-from mesh.transport.system.network import membership_v4
+from gossamer.transport.identity import NodeId
+from gossamer.transport.network.interfaces import Interface
+from gossamer.transport.system.network import membership_v4
 from tests import inside
 from tests.fake_env import FakeEnv
 from tests.transport.discovery import announcement, identity, in_namespace

@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from mesh.transport.base import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, Lane
-from mesh.transport.errors import Misuse, PeerFault
-from mesh.transport.identity import NodeId
-from mesh.transport.lanes import Lanes, LanesConfig
+from gossamer.transport.base import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, Lane
+from gossamer.transport.errors import Misuse, PeerFault
+from gossamer.transport.identity import NodeId
+from gossamer.transport.lanes import Lanes, LanesConfig
 
 PEER = NodeId(bytes(32))
 SMALL = LanesConfig(

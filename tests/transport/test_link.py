@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.transport.base import MILLISECOND, Conduit, DialFailed, Lane
-from mesh.transport.handshake import Proven
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.lanes import LanesConfig
-from mesh.transport.link import EstablishedLink
-from mesh.transport.memory import MemoryConduit, MemoryNetwork, MemoryTransport
-from mesh.transport.mesh_keys import admission
-from mesh.transport.opening import Opening, Refusal
+from gossamer.transport.base import MILLISECOND, Conduit, DialFailed, Lane
+from gossamer.transport.handshake import Proven
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.lanes import LanesConfig
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.memory import MemoryConduit, MemoryNetwork, MemoryTransport
+from gossamer.transport.mesh_keys import admission
+from gossamer.transport.opening import Opening, Refusal
 from tests import inside
 from tests.fake_env import FakeEnv
 

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from mesh.transport.base import MESSAGE_BYTES_MAX, DialFailed, DialFault
-from mesh.transport.network.aiohttp_conduit import AiohttpConduit
-from mesh.transport.network.certificate import server_context
-from mesh.transport.network.loopback import LoopbackConduit
-from mesh.transport.network.websocket import WebSocketTransport
+from gossamer.transport.base import MESSAGE_BYTES_MAX, DialFailed, DialFault
+from gossamer.transport.network.aiohttp_conduit import AiohttpConduit
+from gossamer.transport.network.certificate import server_context
+from gossamer.transport.network.loopback import LoopbackConduit
+from gossamer.transport.network.websocket import WebSocketTransport
 from tests import inside
 from tests.transport import test_websocket as promises
 from tests.transport.sockets import End, Net

@@ -13,11 +13,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from zeroconf import DNSIncoming, DNSOutgoing, DNSRecord
 
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.discovery.mdns import MulticastDns
-from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
-from mesh.transport.discovery.mdns_records import INSTANCES_MAX, MdnsServices, OwnRecords, decode, question
-from mesh.transport.network.interfaces import Interface
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.discovery.mdns import MulticastDns
+from gossamer.transport.discovery.mdns_core import MdnsCore, MdnsMessage
+from gossamer.transport.discovery.mdns_records import INSTANCES_MAX, MdnsServices, OwnRecords, decode, question
+from gossamer.transport.network.interfaces import Interface
 from tests.transport.discovery import announcement, env, eventually, in_namespace
 from tests.transport.sockets import WAIT_S
 from tests.transport.test_lan_multicast import TWO_NETWORKS

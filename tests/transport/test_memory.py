@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.transport.base import SECOND, Conduit, DialFailed, DialFault
-from mesh.transport.memory import WIRE_BYTES, MemoryNetwork, MemoryTransport
+from gossamer.transport.base import SECOND, Conduit, DialFailed, DialFault
+from gossamer.transport.memory import WIRE_BYTES, MemoryNetwork, MemoryTransport
 from tests import inside
 from tests.fake_env import FakeEnv
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.base import Hint
-from mesh.transport.memory import MemoryConduit
+from gossamer.transport.base import Hint
+from gossamer.transport.memory import MemoryConduit
 from tests import inside
 from tests.transport.memory_network import Net, Node
 

@@ -9,14 +9,14 @@ from typing import NoReturn, TypeVar
 
 import pytest
 
-from mesh.transport.base import SECOND, Conduit, DialFailed, Hint, Lane, Listener
-from mesh.transport.config import DialerConfig
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
-from mesh.transport.mesh_keys import admission
-from mesh.transport.opening import Refusal
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.base import SECOND, Conduit, DialFailed, Hint, Lane, Listener
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.mesh_keys import admission
+from gossamer.transport.opening import Refusal
+from gossamer.transport.system_env import SystemEnv
 from tests.transport.sockets import WAIT_S
 
 T = TypeVar("T")
@@ -193,7 +193,7 @@ async def test_half_open_connections_keep_nobody_out(nodes: list[Node]) -> None:
 
 
 async def test_established_links_do_not_count_against_the_limit_of_the_listener(nodes: list[Node], monkeypatch) -> None:
-    monkeypatch.setattr("mesh.transport.network.listener.CONDUITS_MAX", 2)
+    monkeypatch.setattr("gossamer.transport.network.listener.CONDUITS_MAX", 2)
     hub, _ = nodes
     for number in range(3, 9):
         nodes.append(caller := await Node(number).start())

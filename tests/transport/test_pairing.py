@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.identity import Identity
-from mesh.transport.pairing import Code, JoinerExchange, MemberExchange, PairingFailed, new_code, read_code
+from gossamer.transport.identity import Identity
+from gossamer.transport.pairing import Code, JoinerExchange, MemberExchange, PairingFailed, new_code, read_code
 
 DIGITS, WRONG = "04718265", "04718266"
 SECRET = "the secret of a shop"

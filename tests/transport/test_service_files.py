@@ -15,10 +15,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from mesh.transport.system.services.base import Service
-from mesh.transport.system.services.launchd import Launchd
-from mesh.transport.system.services.systemd import Systemd
-from mesh.transport.system.services.windows import WindowsLogin
+from gossamer.transport.system.services.base import Service
+from gossamer.transport.system.services.launchd import Launchd
+from gossamer.transport.system.services.systemd import Systemd
+from gossamer.transport.system.services.windows import WindowsLogin
 from tests.systemd import read_unit
 
 PIECES = [*" \"'\\%$;#&<{}`é雪a-", "%h", "${HOME}", "$HOME", "\\n"]

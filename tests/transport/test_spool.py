@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.transport import spool
-from mesh.transport.runtime import file_spool
-from mesh.transport.runtime.file_spool import MEMORY_BYTES_MAX, FileSpool
+from gossamer.transport import spool
+from gossamer.transport.runtime import file_spool
+from gossamer.transport.runtime.file_spool import MEMORY_BYTES_MAX, FileSpool
 from tests.transport.sockets import WAIT_S
 
 some_parts = st.lists(st.binary(max_size=40))

@@ -4,11 +4,11 @@ import sys
 
 import pytest
 
-from mesh.state.disk.memory import open_storage
-from mesh.transport.base import Thread
-from mesh.transport.offload import offloaded
-from mesh.transport.runtime.switch_interval import SWITCH_S, TUNING
-from mesh.transport.system_env import SystemEnv
+from gossamer.mesh.state.disk.memory import open_storage
+from gossamer.transport.base import Thread
+from gossamer.transport.offload import offloaded
+from gossamer.transport.runtime.switch_interval import SWITCH_S, TUNING
+from gossamer.transport.system_env import SystemEnv
 
 
 @pytest.fixture(autouse=True)

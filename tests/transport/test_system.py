@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from mesh import Node
-from mesh.state.disk.memory import open_storage
-from mesh.transport.base import MILLISECOND, Env, StorageFault, Thread
-from mesh.transport.errors import Misuse
-from mesh.transport.system_env import OFFLOADS_MAX, SystemEnv
+from gossamer import Node
+from gossamer.mesh.state.disk.memory import open_storage
+from gossamer.transport.base import MILLISECOND, Env, StorageFault, Thread
+from gossamer.transport.errors import Misuse
+from gossamer.transport.system_env import OFFLOADS_MAX, SystemEnv
 from tests.transport.sockets import WAIT_S
 
 OTHERS: list[threading.Thread] = []
@@ -159,7 +159,7 @@ async def test_neither_commits_nor_signatures_wait_for_what_is_long(env: SystemE
 
 def test_nothing_of_the_programs_waits_for_a_disk_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither its thread pool, nor the end of the node, nor that of ``asyncio.run``."""
-    monkeypatch.setattr("mesh.transport.system_env.CLOSE_S", 0.01)
+    monkeypatch.setattr("gossamer.transport.system_env.CLOSE_S", 0.01)
     gate = threading.Event()
 
     async def main() -> int:

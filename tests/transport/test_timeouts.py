@@ -7,9 +7,9 @@ import socket
 
 import pytest
 
-from mesh.transport.base import SECOND, DialFailed, DialFault
-from mesh.transport.memory import MemoryNetwork
-from mesh.transport.network.websocket import WebSocketTransport
+from gossamer.transport.base import SECOND, DialFailed, DialFault
+from gossamer.transport.memory import MemoryNetwork
+from gossamer.transport.network.websocket import WebSocketTransport
 from tests.transport.memory_network import Net, Node
 
 

@@ -12,9 +12,9 @@ import sys
 
 import pytest
 
-from mesh.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed
-from mesh.transport.network.certificate import client_context
-from mesh.transport.network.conduit import WebSocketConduit
+from gossamer.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed
+from gossamer.transport.network.certificate import client_context
+from gossamer.transport.network.conduit import WebSocketConduit
 from tests import inside
 from tests.transport.sockets import WAIT_S, End, Net, Proxy
 

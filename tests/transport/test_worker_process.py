@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh.transport.runtime.file_spool import MEMORY_BYTES_MAX, FileSpool
-from mesh.transport.runtime.worker_process import WorkerProcess, is_python
+from gossamer.transport.runtime.file_spool import MEMORY_BYTES_MAX, FileSpool
+from gossamer.transport.runtime.worker_process import WorkerProcess, is_python
 from tests.transport.sockets import WAIT_S
 
 
@@ -53,7 +53,7 @@ def test_it_calls_in_another_process() -> None:
 def test_where_no_python_can_be_started_it_calls_here(executable: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", executable)
     if executable == "/bin/false":  # it starts, and has no answer
-        monkeypatch.setattr("mesh.transport.runtime.worker_process.is_python", lambda _: True)
+        monkeypatch.setattr("gossamer.transport.runtime.worker_process.is_python", lambda _: True)
     assert WorkerProcess().call(process_of, 1) == (os.getpid(), 1)
 
 

@@ -12,7 +12,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from mesh.transport.system.private_files import how_to_hide
+from gossamer.transport.system.private_files import how_to_hide
 from tests.windows import console
 
 CTRL_C, CTRL_BREAK, CLOSE = b"0", b"1", b"2"
@@ -130,7 +130,7 @@ def test_values_and_files_pass_powershell_and_legacy_code_pages(start: Start, mo
 def test_ctrl_c_interrupts_a_blocking_call(start: Start) -> None:
     Path("waits.py").write_text(
         "import asyncio, contextlib\n"
-        "from mesh.transport.system_env import LoopThread\n"
+        "from gossamer.transport.system_env import LoopThread\n"
         "async def wait():\n"
         "    print('waiting', flush=True)\n"
         "    await asyncio.sleep(600)\n"

@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from mesh.control.data_directories import folder_name
-from mesh.extensions.agents.time_zones import zone_of
-from mesh.extensions.archive.sqlite_file import connect
-from mesh.extensions.blobs.temporary import OutputFile
-from mesh.transport.errors import KeyFileUnsafe
-from mesh.transport.keyfile import load_or_create_seed
-from mesh.transport.system import files, local_socket, win32
-from mesh.transport.system.local_server import serve_locally
-from mesh.transport.system.network import keep_accepting
-from mesh.transport.system.private_files import create_private, how_to_hide
+from gossamer.mesh.control.data_directories import folder_name
+from gossamer.mesh.extensions.agents.time_zones import zone_of
+from gossamer.mesh.extensions.archive.sqlite_file import connect
+from gossamer.mesh.extensions.blobs.temporary import OutputFile
+from gossamer.transport.errors import KeyFileUnsafe
+from gossamer.transport.keyfile import load_or_create_seed
+from gossamer.transport.system import files, local_socket, win32
+from gossamer.transport.system.local_server import serve_locally
+from gossamer.transport.system.network import keep_accepting
+from gossamer.transport.system.private_files import create_private, how_to_hide
 
 
 def share(path: Path) -> None:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.skipif("GOSSAMER_WINDOWS" not in os.environ, reason="`m
 ROOT = Path(__file__).parents[2]
 LINUX = sys.executable
 WINDOWS = str(Path(os.environ.get("GOSSAMER_WINDOWS", "")).resolve() / "bin/python")
-TRACE = "from sim.scenario import find; print(find('chaos').run(3).trace_hash)"
+TRACE = "from gossamer.sim.scenario import find; print(find('chaos').run(3).trace_hash)"
 
 
 class Member:

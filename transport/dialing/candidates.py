@@ -13,8 +13,8 @@ from typing import Any, TypeAlias
 
 from msgspec import Struct, field
 
-from ..base import SECOND, Timer
-from ..identity import NodeId
+from gossamer.transport.base import SECOND, Timer
+from gossamer.transport.identity import NodeId
 
 ADDRESSES_MAX = 16  # addresses of one candidate: a multi-homed host has fewer
 

@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ..base import SECOND, Conduit, DialFailed, DialFault, Env, Timer
-from ..config import DialerConfig
-from ..opening import Opening
-from ..timeouts import GrowingTimeouts
-from .candidates import Candidate, Key
+from gossamer.transport.base import SECOND, Conduit, DialFailed, DialFault, Env, Timer
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.dialing.candidates import Candidate, Key
+from gossamer.transport.opening import Opening
+from gossamer.transport.timeouts import GrowingTimeouts
 
 _OTHER_NODE = ("selfie", "copied-key", "unexpected-peer")  # outcomes of an address at which a different node answers
 

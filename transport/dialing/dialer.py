@@ -19,20 +19,29 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
-from ..address import host_of
-from ..base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint, ignore
-from ..config import DialerConfig
-from ..errors import HandshakeCut, HandshakeTimeout, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
-from ..handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven, refused
-from ..identity import Identity, Mesh, NodeId
-from ..link import EstablishedLink, Traffic
-from ..opening import KeyCheck, Opening, Refusal, assume_unused
-from ..timeouts import GrowingTimeouts
-from .candidates import Candidate, CandidateTable
-from .dial_attempts import DialAttempt, DialRound, DialRounds
-from .halfopen import HalfOpen
-from .reconnect import LIVE, DialSchedule
-from .repeated_refusals import RefusalFilter
+from gossamer.transport.address import host_of
+from gossamer.transport.base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint, ignore
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.dialing.candidates import Candidate, CandidateTable
+from gossamer.transport.dialing.dial_attempts import DialAttempt, DialRound, DialRounds
+from gossamer.transport.dialing.halfopen import HalfOpen
+from gossamer.transport.dialing.reconnect import LIVE, DialSchedule
+from gossamer.transport.dialing.repeated_refusals import RefusalFilter
+from gossamer.transport.errors import (
+    HandshakeCut,
+    HandshakeTimeout,
+    KeyCopied,
+    Revoked,
+    Selfie,
+    WrongMesh,
+    WrongSecret,
+    WrongVersion,
+)
+from gossamer.transport.handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven, refused
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink, Traffic
+from gossamer.transport.opening import KeyCheck, Opening, Refusal, assume_unused
+from gossamer.transport.timeouts import GrowingTimeouts
 
 OVERLAY_LINKS_EXTRA = 96  # accepted beyond ``open_links_max``, so that links on demand cannot lock the overlay out
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..address import host_of
-from ..opening import Opening
+from gossamer.transport.address import host_of
+from gossamer.transport.opening import Opening
 
 
 class HalfOpen:

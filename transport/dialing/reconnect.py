@@ -15,14 +15,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..backoff import FULL_JITTER, pause_after
-from ..base import MILLISECOND, SECOND, Env, Timer
-from ..config import DialerConfig
-from ..identity import NodeId
-from ..timeouts import Countdown
-from ..upkeep import UpkeepCall
-from .candidates import Candidate, CandidateTable, Key
-from .dial_attempts import DialRounds
+from gossamer.transport.backoff import FULL_JITTER, pause_after
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Timer
+from gossamer.transport.config import DialerConfig
+from gossamer.transport.dialing.candidates import Candidate, CandidateTable, Key
+from gossamer.transport.dialing.dial_attempts import DialRounds
+from gossamer.transport.identity import NodeId
+from gossamer.transport.timeouts import Countdown
+from gossamer.transport.upkeep import UpkeepCall
 
 # The delay of a speculative dial while all dial slots are busy. When a large mesh starts, most of the hinted nodes are
 # known members by then, and need no dial.

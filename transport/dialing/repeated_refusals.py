@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ..address import host_of
-from ..bounded_dict import BoundedDict
-from ..identity import NodeId
-from ..opening import Refusal
+from gossamer.transport.address import host_of
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId
+from gossamer.transport.opening import Refusal
 
 SILENT = ("declined", "closed")  # these occur in normal operation, so they are counted but never reported
 LINES_PER_HOST_MAX = 16  # a host can claim any number of keys, so a limit for each key alone would bound nothing

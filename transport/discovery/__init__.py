@@ -7,6 +7,6 @@ no network. ``transport.system_env`` creates the other two.
 
 from __future__ import annotations
 
-from ..discovery.bootstrap import Bootstrap
+from gossamer.transport.discovery.bootstrap import Bootstrap
 
 __all__ = ["Bootstrap"]

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from ..address import split_address
-from ..base import Announcement, Hint
-from ..identity import NodeId
+from gossamer.transport.address import split_address
+from gossamer.transport.base import Announcement, Hint
+from gossamer.transport.identity import NodeId
 
 KNOWN_MAX = 256  # peers of the last run that are used (guess)
 

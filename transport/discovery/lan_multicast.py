@@ -13,12 +13,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
 
-from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer, ignore
-from ..bounded_dict import BoundedDict
-from ..discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, NodeFound, SendAnswer
-from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
-from ..identity import NodeId
-from ..network.interfaces import Interface, Interfaces, system_interfaces
+from gossamer.transport.base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer, ignore
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.discovery.lan_multicast_core import NONCE_BYTES, LanMulticastCore, NodeFound, SendAnswer
+from gossamer.transport.discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
+from gossamer.transport.identity import NodeId
+from gossamer.transport.network.interfaces import Interface, Interfaces, system_interfaces
 
 PORT = 17471
 GATHER_NS = 2 * MILLISECOND  # addresses of a node that arrive within this time form one hint

@@ -27,10 +27,10 @@ from typing import Annotated, Generic, TypeAlias, TypeVar
 import msgspec
 from msgspec import Meta
 
-from ..address import join_address
-from ..base import MILLISECOND, PAIRING_TAG, SECOND, Announcement, Hint
-from ..bounded_dict import BoundedDict
-from ..identity import SIGNATURE_BYTES, NodeId
+from gossamer.transport.address import join_address
+from gossamer.transport.base import MILLISECOND, PAIRING_TAG, SECOND, Announcement, Hint
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import SIGNATURE_BYTES, NodeId
 
 VERSION = 1
 DATAGRAM_BYTES_MAX = 512

@@ -17,13 +17,13 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ..base import SECOND, Announcement, Env, Hint, Timer, ignore
-from ..network.interfaces import Interface, Interfaces, system_interfaces
-from ..offload import offloaded
-from .mdns_core import ROUND_NS
+from gossamer.transport.base import SECOND, Announcement, Env, Hint, Timer, ignore
+from gossamer.transport.discovery.mdns_core import ROUND_NS
+from gossamer.transport.network.interfaces import Interface, Interfaces, system_interfaces
+from gossamer.transport.offload import offloaded
 
 if TYPE_CHECKING:
-    from .mdns_link import MdnsLink
+    from gossamer.transport.discovery.mdns_link import MdnsLink
 
 CLOSE_S = 2.0  # the longest wait for the task to end
 REREAD_S = 5.0  # between readings of the interfaces (guess)
@@ -117,7 +117,7 @@ class MulticastDns:
 
     async def _refresh(self, announcement: Announcement) -> None:
         """Keep one link for each interface. If its addresses change, a link with a new name replaces it."""
-        from .mdns_link import MdnsLink
+        from gossamer.transport.discovery.mdns_link import MdnsLink
 
         try:
             wanted = _by_interface([address for address in self._read_interfaces() if _is_used(address, announcement)])

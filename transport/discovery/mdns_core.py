@@ -12,9 +12,9 @@ from __future__ import annotations
 import enum
 from random import Random
 
-from ..base import MILLISECOND, SECOND, Announcement
-from ..bounded_dict import BoundedDict
-from .lan_multicast_core import RESPONDERS, is_responder
+from gossamer.transport.base import MILLISECOND, SECOND, Announcement
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.discovery.lan_multicast_core import RESPONDERS, is_responder
 
 PROBES = 3
 PROBE_NS = 250 * MILLISECOND  # between probes (section 8.1), and between the answers to them (section 6)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from ..address import join_address
-from ..base import PAIRING_TAG, Announcement, Env, Hint, Timer
-from ..identity import NodeId
-from ..network.interfaces import Interface
-from . import mdns_records
-from .mdns_core import MdnsCore, MdnsMessage
-from .mdns_records import MdnsService, MdnsServices, OwnRecords
-from .mdns_socket import PORT, MdnsSocket, Source
+from gossamer.transport.address import join_address
+from gossamer.transport.base import PAIRING_TAG, Announcement, Env, Hint, Timer
+from gossamer.transport.discovery import mdns_records
+from gossamer.transport.discovery.mdns_core import MdnsCore, MdnsMessage
+from gossamer.transport.discovery.mdns_records import MdnsService, MdnsServices, OwnRecords
+from gossamer.transport.discovery.mdns_socket import PORT, MdnsSocket, Source
+from gossamer.transport.identity import NodeId
+from gossamer.transport.network.interfaces import Interface
 
 
 class MdnsLink:

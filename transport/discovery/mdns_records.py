@@ -19,8 +19,8 @@ from zeroconf import (
     DNSText,
 )
 
-from ..base import Announcement
-from ..bounded_dict import BoundedDict
+from gossamer.transport.base import Announcement
+from gossamer.transport.bounded_dict import BoundedDict
 
 SERVICE = "_gossamer._tcp.local."
 ALL_SERVICES = "_services._dns-sd._udp.local."  # what tools ask for to list the types of services

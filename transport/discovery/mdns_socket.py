@@ -13,9 +13,9 @@ import struct
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ..network.interfaces import Interface
-from ..runtime.process_forks import hold
-from ..system.network import bind_to_group, ignore_unreachable, membership_v4, share_port
+from gossamer.transport.network.interfaces import Interface
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import bind_to_group, ignore_unreachable, membership_v4, share_port
 
 PORT = 5353
 GROUP_V4 = "224.0.0.251"

@@ -14,9 +14,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from ..network.interfaces import Interface
-from ..runtime.process_forks import hold
-from ..system.network import bind_to_group, ignore_unreachable, membership_v4
+from gossamer.transport.network.interfaces import Interface
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import bind_to_group, ignore_unreachable, membership_v4
 
 GROUP_V4 = "239.255.71.83"  # site-local scope, kept on the link by its ttl of 1; "GS" in ASCII
 GROUP_V6 = "ff02::6753"  # link-local scope

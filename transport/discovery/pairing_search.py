@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from ..base import PAIRING_TAG, Announcement, Discovery, Env, Hint
-from ..identity import Identity, verify
+from gossamer.transport.base import PAIRING_TAG, Announcement, Discovery, Env, Hint
+from gossamer.transport.identity import Identity, verify
 
 # The purposes of their signatures. Each side accepts only that of the other, so two members do not answer each other.
 _MEMBER = b"pairing member"

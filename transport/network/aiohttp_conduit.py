@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSMessage, WSMsgType
 
-from .aiohttp_internals import send_now
-from .conduit import BINARY, CLOSE, WebSocketConduit, printable
-from .sockets import abort
+from gossamer.transport.network.aiohttp_internals import send_now
+from gossamer.transport.network.conduit import BINARY, CLOSE, WebSocketConduit, printable
+from gossamer.transport.network.sockets import abort
 
 if TYPE_CHECKING:
     from aiohttp.web import WebSocketResponse

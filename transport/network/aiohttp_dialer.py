@@ -10,15 +10,15 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from ..base import MESSAGE_BYTES_MAX, DialFault
-from ..errors import NO_NODE, UNKNOWN_NAME
-from .aiohttp_conduit import AiohttpConduit
-from .aiohttp_internals import Connector, transport_of
-from .certificate import binding_of, client_context
-from .conduit import CLOSE_S
-from .dial_errors import NOT_LISTENING, DialError, describe
-from .host_names import HostResolver
-from .sockets import SocketFactory, tune_socket
+from gossamer.transport.base import MESSAGE_BYTES_MAX, DialFault
+from gossamer.transport.errors import NO_NODE, UNKNOWN_NAME
+from gossamer.transport.network.aiohttp_conduit import AiohttpConduit
+from gossamer.transport.network.aiohttp_internals import Connector, transport_of
+from gossamer.transport.network.certificate import binding_of, client_context
+from gossamer.transport.network.conduit import CLOSE_S
+from gossamer.transport.network.dial_errors import NOT_LISTENING, DialError, describe
+from gossamer.transport.network.host_names import HostResolver
+from gossamer.transport.network.sockets import SocketFactory, tune_socket
 
 
 class AiohttpDialer:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import aiohttp
 
-from ..tasks import cancel_and_wait, start_later
+from gossamer.transport.tasks import cancel_and_wait, start_later
 
 if TYPE_CHECKING:
     from aiohttp.web import RequestHandler, WebSocketResponse

@@ -15,8 +15,8 @@ import ssl
 
 import nacl.bindings as sodium
 
-from ..identity import ED25519
-from ..system.memory_file import as_file
+from gossamer.transport.identity import ED25519
+from gossamer.transport.system.memory_file import as_file
 
 # The tags of DER (X.690).
 _INTEGER = 0x02

@@ -16,10 +16,10 @@ from contextvars import copy_context
 from typing import Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from ..address import is_public
-from ..base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, ignore
-from ..tasks import resolve_if_pending, start_later
-from .sockets import abort
+from gossamer.transport.address import is_public
+from gossamer.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, ignore
+from gossamer.transport.network.sockets import abort
+from gossamer.transport.tasks import resolve_if_pending, start_later
 
 M = TypeVar("M")  # a message, as the parser returns it
 

@@ -22,11 +22,11 @@ from functools import partial
 
 from aiohttp.web_protocol import RequestHandler
 
-from ..runtime.process_forks import hold
-from ..system.network import close_quietly
-from ..tasks import resolve_if_pending, start_later
-from ..timeouts import FACTOR_MAX, Countdown, GrowingTimeouts
-from .sockets import abort, tune_socket
+from gossamer.transport.network.sockets import abort, tune_socket
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import close_quietly
+from gossamer.transport.tasks import resolve_if_pending, start_later
+from gossamer.transport.timeouts import FACTOR_MAX, Countdown, GrowingTimeouts
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
 SILENT_MAX = 256  # sockets without a ClientHello; each costs a descriptor and a task

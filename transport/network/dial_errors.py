@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..base import DialFault
-from .conduit import printable
+from gossamer.transport.base import DialFault
+from gossamer.transport.network.conduit import printable
 
 NOT_LISTENING = "nothing is listening on that port"
 

@@ -16,8 +16,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ..system import at_fork
-from ..tasks import settle_if_pending
+from gossamer.transport.system import at_fork
+from gossamer.transport.tasks import settle_if_pending
 
 THREADS_MAX = 2  # so that one silent server does not hold up the names that another one knows
 ASKED_MAX = 256  # queued lookups, which is more than a node dials at once

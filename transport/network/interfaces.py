@@ -50,7 +50,7 @@ def system_interfaces() -> list[Interface]:
     """
     import ifaddr  # on first use, because it loads ctypes, which takes 10 ms
 
-    from ..system.network import name_and_scope
+    from gossamer.transport.system.network import name_and_scope
 
     found: list[Interface] = []
     for adapter in ifaddr.get_adapters():

@@ -20,14 +20,14 @@ from aiohttp.web_response import Response, StreamResponse
 from aiohttp.web_server import Server
 from aiohttp.web_ws import WebSocketResponse
 
-from ..address import is_loopback, join_address
-from ..base import MESSAGE_BYTES_MAX
-from .aiohttp_conduit import AiohttpConduit
-from .aiohttp_internals import has_paused_reading
-from .conduit import CLOSE_S, PATH
-from .connection_limits import UPGRADE_S, Acceptor
-from .interfaces import Interface, Interfaces, reachable_hosts
-from .sockets import clamp_window
+from gossamer.transport.address import is_loopback, join_address
+from gossamer.transport.base import MESSAGE_BYTES_MAX
+from gossamer.transport.network.aiohttp_conduit import AiohttpConduit
+from gossamer.transport.network.aiohttp_internals import has_paused_reading
+from gossamer.transport.network.conduit import CLOSE_S, PATH
+from gossamer.transport.network.connection_limits import UPGRADE_S, Acceptor
+from gossamer.transport.network.interfaces import Interface, Interfaces, reachable_hosts
+from gossamer.transport.network.sockets import clamp_window
 
 # The most accepted connections that are in their handshake (64 by default) or closing. Open links do not count, since
 # the node limits those of members and of clients itself.
@@ -175,7 +175,7 @@ class _Server(Server):
 
 
 # Any host could fill the log with malformed requests, so aiohttp's messages are suppressed.
-_silent = logging.getLogger("mesh.transport.websocket.http")
+_silent = logging.getLogger("gossamer.transport.websocket.http")
 _silent.setLevel(logging.CRITICAL + 1)
 
 

@@ -12,12 +12,12 @@ import ipaddress
 import socket
 from typing import NamedTuple
 
-from ..address import join_address
-from ..base import MESSAGE_BYTES_MAX, DialFault
-from .certificate import binding_of, client_context
-from .conduit import BINARY, CLOSE, PATH, READ_BYTES, WebSocketConduit
-from .dial_errors import NOT_LISTENING, DialError
-from .sockets import SocketFactory, abort, tune_socket
+from gossamer.transport.address import join_address
+from gossamer.transport.base import MESSAGE_BYTES_MAX, DialFault
+from gossamer.transport.network.certificate import binding_of, client_context
+from gossamer.transport.network.conduit import BINARY, CLOSE, PATH, READ_BYTES, WebSocketConduit
+from gossamer.transport.network.dial_errors import NOT_LISTENING, DialError
+from gossamer.transport.network.sockets import SocketFactory, abort, tune_socket
 
 # From RFC 6455, section 5.2.
 _FINAL = 0x80

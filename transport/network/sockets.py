@@ -9,9 +9,9 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias
 
-from ..runtime.process_forks import hold
-from ..system.network import allow_restart
-from .host_names import NAMES, HostAddress, HostResolver
+from gossamer.transport.network.host_names import NAMES, HostAddress, HostResolver
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import allow_restart
 
 SocketFactory: TypeAlias = Callable[[tuple[Any, ...]], socket.socket]  # takes a row of ``getaddrinfo``
 

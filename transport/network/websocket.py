@@ -16,23 +16,23 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ..address import ALL_INTERFACES, split_address
-from ..base import SECOND, Conduit, DialFailed, DialFault
-from ..runtime.process_forks import hold
-from ..system.network import close_quietly
-from ..tasks import start_later
-from ..timeouts import Countdown
-from .certificate import server_context
-from .conduit import CLOSE_S, PATH, WebSocketConduit
-from .dial_errors import DialError, describe
-from .host_names import NAMES, HostResolver
-from .interfaces import Interfaces, system_interfaces
-from .loopback import can_dial, open_loopback
-from .sockets import open_listeners
+from gossamer.transport.address import ALL_INTERFACES, split_address
+from gossamer.transport.base import SECOND, Conduit, DialFailed, DialFault
+from gossamer.transport.network.certificate import server_context
+from gossamer.transport.network.conduit import CLOSE_S, PATH, WebSocketConduit
+from gossamer.transport.network.dial_errors import DialError, describe
+from gossamer.transport.network.host_names import NAMES, HostResolver
+from gossamer.transport.network.interfaces import Interfaces, system_interfaces
+from gossamer.transport.network.loopback import can_dial, open_loopback
+from gossamer.transport.network.sockets import open_listeners
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import close_quietly
+from gossamer.transport.tasks import start_later
+from gossamer.transport.timeouts import Countdown
 
 if TYPE_CHECKING:
-    from .aiohttp_dialer import AiohttpDialer
-    from .listener import WebSocketListener
+    from gossamer.transport.network.aiohttp_dialer import AiohttpDialer
+    from gossamer.transport.network.listener import WebSocketListener
 
 _SOCKETS: ContextVar[list[socket.socket]] = ContextVar("gossamer.dial_sockets")  # that the current dial has created
 
@@ -69,7 +69,7 @@ class WebSocketTransport:
         Raises ``OSError`` if the port is in use or the address is not this host's, and ``ValueError`` if it is
         malformed.
         """
-        from .listener import WebSocketListener  # clients never listen
+        from gossamer.transport.network.listener import WebSocketListener  # clients never listen
 
         host, port = split_address(f"*{address}" if address.startswith(":") else address)
         hosts = ["0.0.0.0", "::"] if host == ALL_INTERFACES else [host]
@@ -199,7 +199,7 @@ class WebSocketTransport:
 
     def _aiohttp(self) -> AiohttpDialer:
         if self._dialer is None:
-            from .aiohttp_dialer import AiohttpDialer
+            from gossamer.transport.network.aiohttp_dialer import AiohttpDialer
 
             self._dialer = AiohttpDialer(self._names, _socket_for)
         return self._dialer

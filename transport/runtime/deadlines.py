@@ -14,8 +14,8 @@ from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Any, Protocol, TypeAlias
 
-from ..base import Env
-from ..tasks import OBSERVER
+from gossamer.transport.base import Env
+from gossamer.transport.tasks import OBSERVER
 
 STALE_MIN = 128  # rows of ended blocks are removed when they outnumber the others by this many
 

@@ -15,7 +15,7 @@ import tempfile
 from collections.abc import Iterable
 from typing import IO
 
-from ..spool import Bytes, Spool
+from gossamer.transport.spool import Bytes, Spool
 
 MEMORY_BYTES_MAX = 4 << 20  # a smaller value gets no file
 SPARE_BYTES = 128 << 20  # stay free on the volume, because the database needs space even to delete

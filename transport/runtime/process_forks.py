@@ -11,8 +11,8 @@ import asyncio
 import weakref
 from typing import TypeVar
 
-from ..system import at_fork
-from ..system.descriptors import Open, disconnect, unshare_loop
+from gossamer.transport.system import at_fork
+from gossamer.transport.system.descriptors import Open, disconnect, unshare_loop
 
 OpenT = TypeVar("OpenT", bound=Open)
 

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
-from ..system import at_fork
+from gossamer.transport.system import at_fork
 
 T = TypeVar("T")
 

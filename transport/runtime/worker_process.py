@@ -16,12 +16,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import IO, Any, TypeVar
 
-from ..spool import COPY_BYTES, Spool, Spools
-from ..system.processes import DETACHED, lower_priority
+from gossamer.transport.spool import COPY_BYTES, Spool, Spools
+from gossamer.transport.system.processes import DETACHED, lower_priority
 
 T = TypeVar("T")
 
-_START = "import sys; sys.path[:] = sys.argv[1:]; from mesh.transport.runtime.worker_process import serve; serve()"
+_START = "import sys; sys.path[:] = sys.argv[1:]; from gossamer.transport.runtime.worker_process import serve; serve()"
 
 
 class WorkerProcess:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 if sys.platform == "win32":
     import ctypes
 
-    from . import win32
+    from gossamer.transport.system import win32
 else:
     import resource
 

@@ -15,7 +15,7 @@ from ctypes.wintypes import DWORD, HANDLE, LPVOID, LPWSTR
 from pathlib import Path
 from typing import NamedTuple
 
-from . import win32
+from gossamer.transport.system import win32
 
 assert sys.platform == "win32"
 

@@ -16,7 +16,7 @@ if sys.platform == "win32":
     from ctypes.wintypes import DWORD
     from pathlib import Path
 
-    from . import access_lists, win32
+    from gossamer.transport.system import access_lists, win32
 
 _VIRTUAL_TERMINAL_PROCESSING = 0x4
 _PATH_CHARS_MAX = 32_768

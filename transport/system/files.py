@@ -19,7 +19,7 @@ if sys.platform == "win32":
     import msvcrt
     from ctypes import byref
 
-    from . import win32
+    from gossamer.transport.system import win32
 else:
     import fcntl
 

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from . import aside, win32
+from gossamer.transport.system import aside, win32
 
 assert sys.platform == "win32"
 

@@ -8,7 +8,7 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable
 
-from .network import keep_accepting
+from gossamer.transport.system.network import keep_accepting
 
 TOKEN_S = 30.0  # a client sends its token at once, but this loop may be blocked
 

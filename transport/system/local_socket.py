@@ -18,8 +18,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from . import INTERRUPT_POLL_S, files
-from .private_files import create_private, find_exposure
+from gossamer.transport.system import INTERRUPT_POLL_S, files
+from gossamer.transport.system.private_files import create_private, find_exposure
 
 PATH_BYTES_MAX = 100  # of sockaddr_un's 104 (macOS) to 108 (Linux)
 CONNECT_S = 1.0  # on loopback only a full backlog takes any time

@@ -8,8 +8,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from .files import remove
-from .private_files import create_private_descriptor
+from gossamer.transport.system.files import remove
+from gossamer.transport.system.private_files import create_private_descriptor
 
 
 @contextlib.contextmanager

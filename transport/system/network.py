@@ -18,7 +18,7 @@ if sys.platform == "win32":
     from ctypes import byref
     from ctypes.wintypes import DWORD
 
-    from . import win32
+    from gossamer.transport.system import win32
 
 ACCEPT_PAUSE_S = 0.01  # after a failed accept, which may fail again at once
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 if sys.platform == "win32":
-    from . import access_lists
+    from gossamer.transport.system import access_lists
 
 _GROUP = 0o070
 _OTHERS = 0o007

@@ -15,7 +15,7 @@ from typing import Any, Self
 
 DETACHED: dict[str, Any]  # options of ``Popen`` for a process that does not get the terminal's Ctrl-C
 if sys.platform == "win32":
-    from . import jobs, win32
+    from gossamer.transport.system import jobs, win32
 
     DETACHED = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
     KILLED = 137  # the return code after ``ChildProcess.kill``

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from . import acquire_interruptibly
+from gossamer.transport.system import acquire_interruptibly
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 
 if sys.platform == "win32":
-    from . import jobs, win32
+    from gossamer.transport.system import jobs, win32
 
 HANG_UP = 1  # the number of SIGHUP
 CLOSING_GRACE_S = 1.0  # part of the five seconds after which Windows kills the processes of a closed console

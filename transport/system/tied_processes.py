@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Self
 
-from . import aside
-from .processes import ChildProcess
+from gossamer.transport.system import aside
+from gossamer.transport.system.processes import ChildProcess
 
 LINE_BYTES_MAX = 64 << 10
 

@@ -8,8 +8,8 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import NoReturn
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.pem_files import for_openssl
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.pem_files import for_openssl
 
 
 def check_readable(files: Mapping[str, Path | None]) -> None:

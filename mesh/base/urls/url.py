@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
-from mesh.base.adapter_errors import AdapterError, InvalidUrl
-from mesh.transport.address import OTHER_URL, join_address
-from mesh.transport.mesh_keys import text_of
+from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
+from gossamer.transport.address import OTHER_URL, join_address
+from gossamer.transport.mesh_keys import text_of
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -235,7 +235,7 @@ class Url:
 
         Raises ``AdapterError`` if a file is unreadable or invalid.
         """
-        from mesh.base.urls.tls import load_context
+        from gossamer.mesh.base.urls.tls import load_context
 
         return load_context(self.cacert, self.cert, self.key) if self.has_tls else None
 

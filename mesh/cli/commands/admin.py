@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.commands.dangers import announce, dry_run_option
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import PathName, client_of, command, join_options, node_options
-from mesh.cli.input.times import now_ms, read_duration_ms
-from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import ControlError, Misused, UnknownRequest
-from mesh.transport.system.console import protect_stdout
+from gossamer.mesh.cli.commands.dangers import announce, dry_run_option
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import PathName, client_of, command, join_options, node_options
+from gossamer.mesh.cli.input.times import now_ms, read_duration_ms
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.errors import ControlError, Misused, UnknownRequest
+from gossamer.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
-    from mesh.transport.identity import NodeId
-    from mesh.trust.admin_key import AdminKey
-    from mesh.trust.statements import Role
-    from mesh.trust.trust import Invitee, Trust
+    from gossamer.mesh.trust.admin_key import AdminKey
+    from gossamer.mesh.trust.statements import Role
+    from gossamer.mesh.trust.trust import Invitee, Trust
+    from gossamer.transport.identity import NodeId
 
 SKEW_MS_MAX = 60_000  # tolerated difference between this machine's clock and the node's
 
@@ -39,14 +39,14 @@ _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.
 
 
 def _entropy(size: int) -> bytes:
-    from mesh.transport.system_env import SystemEnv
+    from gossamer.transport.system_env import SystemEnv
 
     return SystemEnv.entropy(size)
 
 
 def read_trust(data: Path | None, mesh: str | None) -> Trust:
     """Fetch the statements of any running member."""
-    from mesh.trust.trust import Trust
+    from gossamer.mesh.trust.trust import Trust
 
     with client_of(data, mesh, is_any=True) as client:
         statements = client.ask("trust.statements")["statements"]
@@ -58,7 +58,7 @@ def read_trust(data: Path | None, mesh: str | None) -> Trust:
 @contextmanager
 def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, dict[str, Any]]]:
     """Connect to a member of the mesh of ``key``. Yield the client, its trust statements, and the raw response."""
-    from mesh.trust.trust import Trust
+    from gossamer.mesh.trust.trust import Trust
 
     with client_of(data, key.mesh, is_any=True) as client:
         held = client.ask("trust.statements")
@@ -87,7 +87,7 @@ class Revoker:
     def cut(
         self, keys: Sequence[NodeId] | None = None, grants: Sequence[bytes] = (), namespace: str | None = None
     ) -> Any:
-        from mesh.trust.notice import Notice
+        from gossamer.mesh.trust.notice import Notice
 
         authors = None if keys is None else tuple(map(bytes, keys))
         self._notice = self._key.announce(Notice(_entropy(16), authors, tuple(grants), namespace), self._trust)
@@ -117,9 +117,9 @@ def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json
 
     The spare key can replace the other. No node needs either of them. Keep the spare key in another place.
     """
-    from mesh.cli.input.key_files import write_key
-    from mesh.transport.mesh_keys import admission
-    from mesh.trust.admin_key import AdminKey
+    from gossamer.mesh.cli.input.key_files import write_key
+    from gossamer.mesh.trust.admin_key import AdminKey
+    from gossamer.transport.mesh_keys import admission
 
     try:
         admission(mesh, secret=None, open=True)  # checks the name
@@ -150,7 +150,7 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
 
     The members, grants, revocations and private namespaces that the running node knows stay. Unused invitations expire.
     """
-    from mesh.cli.input.key_files import read_key, write_key
+    from gossamer.mesh.cli.input.key_files import read_key, write_key
 
     spare_key = read_key(spare, mesh, is_spare=True)
     with administer(spare_key, data) as (client, trust, held):
@@ -180,9 +180,9 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
 
     It names the members whose private keys other members have copied in backups.
     """
-    from mesh.base.extensions import entry_points, load
-    from mesh.cli.input.key_files import read_key
-    from mesh.trust.statements import Closure
+    from gossamer.mesh.base.extensions import entry_points, load
+    from gossamer.mesh.cli.input.key_files import read_key
+    from gossamer.mesh.trust.statements import Closure
 
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust, held):
@@ -249,8 +249,8 @@ def invite(
     to end. Replicas that have joined can always return, and each side of a partition admits up to N, so
     `gossamer doctor` reports a surplus. Each start with an empty data directory uses one of 1,000 keys.
     """
-    from mesh.base.node_names import NAME_BYTES_MAX, is_name
-    from mesh.cli.input.key_files import read_key
+    from gossamer.mesh.base.node_names import NAME_BYTES_MAX, is_name
+    from gossamer.mesh.cli.input.key_files import read_key
 
     if not is_name(name):
         raise click.BadParameter(f"the name must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
@@ -288,9 +288,9 @@ def revoke(
     An invitation counts as unused if the node has not heard of its use, so avoid --unused on a partitioned node.
     Do not restart a member with an invitation that has been ended: that can revoke its key.
     """
-    from mesh.base.escaping import escape
-    from mesh.base.extensions import entry_points, load
-    from mesh.cli.input.key_files import read_key
+    from gossamer.mesh.base.escaping import escape
+    from gossamer.mesh.base.extensions import entry_points, load
+    from gossamer.mesh.cli.input.key_files import read_key
 
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust, held):
@@ -332,7 +332,7 @@ def revoke(
 
 def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: bool) -> None:
     """Check the voters' majority before a revocation. That is final, so a later warning would be useless."""
-    from mesh.base.dangers import Removal
+    from gossamer.mesh.base.dangers import Removal
 
     voters = []
     with suppress(UnknownRequest):  # a node without consensus
@@ -393,7 +393,7 @@ def _unused_name(name: str, trust: Trust) -> str:
 
 
 def _resolve(member: str, trust: Trust) -> str | NodeId:
-    from mesh.cli.input.spelling import choices
+    from gossamer.mesh.cli.input.spelling import choices
 
     names = sorted({each.name for each in trust.invitees.values()})
     _refuse_if_renamed(member, trust)

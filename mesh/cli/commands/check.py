@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output
-from mesh.control.errors import ControlError, NoNode
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.control.errors import ControlError, NoNode
 
 
 @command()
@@ -24,7 +24,7 @@ def check(accept: bool, data: Path | None, mesh: str | None, as_json: bool) -> i
 
     Exit 0 if nothing is lost, 1 if damage remains. The JSON has the keys intact and lost.
     """
-    from mesh.control.data_directories import stopped_directory
+    from gossamer.mesh.control.data_directories import stopped_directory
 
     try:
         client = client_of(data, mesh)
@@ -47,11 +47,11 @@ def check(accept: bool, data: Path | None, mesh: str | None, as_json: bool) -> i
 
 
 def _check_stopped(directory: Path, accept: bool) -> list[dict[str, str]]:
-    from mesh.base.errors import MeshError
-    from mesh.core.directory_copy import is_data_directory
-    from mesh.core.stopped_check import check_directory
-    from mesh.transport.base import StorageInUse
-    from mesh.transport.system.owners import other_owner
+    from gossamer.mesh.base.errors import MeshError
+    from gossamer.mesh.core.directory_copy import is_data_directory
+    from gossamer.mesh.core.stopped_check import check_directory
+    from gossamer.transport.base import StorageInUse
+    from gossamer.transport.system.owners import other_owner
 
     if not is_data_directory(directory):
         raise NoNode(f"{directory} is not a data directory", "give --data the folder that has state.db")

@@ -11,9 +11,9 @@ from typing import Any
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import Refused
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.errors import Refused
 
 
 def _remember(ctx: click.Context, option: click.Parameter, value: bool) -> None:

@@ -13,18 +13,18 @@ from typing import IO, TYPE_CHECKING, Any, Unpack
 import click
 from click.core import ParameterSource
 
-from mesh.base.escaping import escape
-from mesh.cli.commands.state import WriteOptions, confirmation_of, level_of
-from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
-from mesh.cli.input.takeovers import across_takeovers
-from mesh.cli.output.printer import Output, complain
-from mesh.cli.output.progress import ProgressLine
-from mesh.cli.output.values import ascii_json
-from mesh.control.errors import ControlError, Misused, NoNode, Refused
-from mesh.transport.system.console import keeps_unicode
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.commands.state import WriteOptions, confirmation_of, level_of
+from gossamer.mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
+from gossamer.mesh.cli.input.takeovers import across_takeovers
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.output.progress import ProgressLine
+from gossamer.mesh.cli.output.values import ascii_json
+from gossamer.mesh.control.errors import ControlError, Misused, NoNode, Refused
+from gossamer.transport.system.console import keeps_unicode
 
 if TYPE_CHECKING:
-    from crdt import Document
+    from gossamer.crdt import Document
 
 KEYS_SHOWN = 20
 
@@ -71,7 +71,7 @@ def _print_json(parts: Iterable[bytes]) -> None:
 
 
 def _export_stopped(absent: NoNode, data: Path | None, mesh: str | None, space: str) -> None:
-    from mesh.cli.input.stopped_space import directory_instead, stopped_space
+    from gossamer.mesh.cli.input.stopped_space import directory_instead, stopped_space
 
     directory = directory_instead(absent, data, mesh)
     in_use = ControlError(
@@ -84,8 +84,8 @@ def _export_stopped(absent: NoNode, data: Path | None, mesh: str | None, space: 
 
 def _exported(doc: Document, space: str) -> Iterator[bytes | dict[str, Any]]:
     """Yield the export of a stopped node, as the items that a running node would send."""
-    from crdt.export.capture import Capture
-    from crdt.export.encoder import encode
+    from gossamer.crdt.export.capture import Capture
+    from gossamer.crdt.export.encoder import encode
 
     capture = Capture(doc)
     for part in encode(capture, space):
@@ -147,7 +147,7 @@ def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -
 
 
 def _parts(source: IO[bytes], size: int, progress: ProgressLine) -> Iterator[bytes]:
-    from mesh.control.session import PART_BYTES
+    from gossamer.mesh.control.session import PART_BYTES
 
     sent = 0
     for part in iter(partial(source.read, PART_BYTES), b""):

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.commands.admin import Revoker, administer, force_option, key_option, read_trust, report_absent
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import F, join_options, node_options
-from mesh.cli.input.times import now_ms
-from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import ControlError
+from gossamer.mesh.cli.commands.admin import Revoker, administer, force_option, key_option, read_trust, report_absent
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import F, join_options, node_options
+from gossamer.mesh.cli.input.times import now_ms
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.errors import ControlError
 
 if TYPE_CHECKING:
-    from mesh.trust.statements import Access, Kind
-    from mesh.trust.trust import Right, Trust
+    from gossamer.mesh.trust.statements import Access, Kind
+    from gossamer.mesh.trust.trust import Right, Trust
 
 KINDS: dict[Kind, str] = {
     "namespace": "Everything in this namespace.",
@@ -65,7 +65,7 @@ def _report_overlaps(trust: Trust, name: str, named: list[tuple[Kind, str]], acc
 
 def _report_role(trust: Trust, name: str, named: list[tuple[Kind, str]]) -> None:
     """Warns if the role gives what the administrator meant to take away."""
-    from mesh.trust.privacy import of_space, of_topic
+    from gossamer.mesh.trust.privacy import of_space, of_topic
 
     def is_private(kind: Kind, pattern: str) -> bool:
         if kind == "namespace":
@@ -104,8 +104,8 @@ def give(
     NAME is a member, all replicas of an invitation, a client, or a caller of a gateway or the page.
     Each option may be repeated. In a PATTERN, * stands for any text; quote it in a shell.
     """
-    from mesh.cli.input.key_files import read_key
-    from mesh.trust.statements import Grant, is_own_space
+    from gossamer.mesh.cli.input.key_files import read_key
+    from gossamer.mesh.trust.statements import Grant, is_own_space
 
     _check(name, "NAME")
     if not (named := _named(patterns)):
@@ -150,7 +150,7 @@ def give(
 @node_options
 def list_grants(name: str | None, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List the grants of NAME, or all."""
-    from mesh.trust.statements import Grant
+    from gossamer.mesh.trust.statements import Grant
 
     trust = read_trust(data, mesh)
     names = {each.statement.name for each in trust.held.values() if isinstance(each.statement, Grant)}
@@ -179,8 +179,8 @@ def withdraw(
     Its writes to spaces count as far as reachable members have them now, unless another grant covers them. It refuses
     if unreachable ones may hold further confirmed writes.
     """
-    from mesh.cli.input.key_files import read_key
-    from mesh.trust.statements import Withdrawal
+    from gossamer.mesh.cli.input.key_files import read_key
+    from gossamer.mesh.trust.statements import Withdrawal
 
     if bool(named := _named(patterns)) == is_all:
         raise click.UsageError("name the grants as they were given, such as --task report, or give --all")

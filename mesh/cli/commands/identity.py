@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from mesh.control import data_directories
-from mesh.control.connection import connect, running
-from mesh.control.errors import ControlError, NoNode
+from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.connection import connect, running
+from gossamer.mesh.control.errors import ControlError, NoNode
 
 
 def new_secret() -> str:
     """A secret of 128 random bits, as text."""
-    from mesh.transport.mesh_keys import new_secret as fresh
-    from mesh.transport.system_env import SystemEnv
+    from gossamer.transport.mesh_keys import new_secret as fresh
+    from gossamer.transport.system_env import SystemEnv
 
     return fresh(SystemEnv.entropy)
 
@@ -32,8 +32,8 @@ def node_id(name: str | None, data: Path | None, mesh: str | None) -> str:
             names = ", ".join(each.name for each in there)
             raise NoNode(f"no node runs, and {len(there)} have run here: {names}", f"choose one: --data {there[0]}")
         data = there[0]
-    from mesh.transport.errors import KeyFileUnsafe
-    from mesh.transport.keyfile import read_identity
+    from gossamer.transport.errors import KeyFileUnsafe
+    from gossamer.transport.keyfile import read_identity
 
     is_path = data is not None and (data.exists() or data.is_absolute())
     folder = data if data and is_path else data_directories.data_directory(mesh or "default", name or str(data))

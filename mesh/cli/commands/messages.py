@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output
 
 _key_option = click.option(
     "--key", default="", help="Idempotency key: the handler runs once per key, however often you send."
@@ -43,7 +43,7 @@ def send(
     The message is delivered at most once. Use --ack to wait until it is handled. With --durable it is delivered at
     least once, even if TO is offline now; the command prints its id as soon as it is on disk.
     """
-    from mesh.cli.output.values import parse
+    from gossamer.mesh.cli.output.values import parse
 
     if ack and durable:
         raise click.UsageError("--ack and --durable cannot be combined: only --ack waits for the handler")
@@ -79,7 +79,7 @@ def request(
     A repeated request with the same --key gets the same response, and the handler does not run again. So a script may
     retry after a timeout.
     """
-    from mesh.cli.output.values import parse
+    from gossamer.mesh.cli.output.values import parse
 
     body = parse(value)
     with client_of(data, mesh) as client:
@@ -98,7 +98,7 @@ def publish(topic: str, value: str, data: Path | None, mesh: str | None, as_json
 
     TOPIC has levels: orders.eu.new. Members that are offline do not get the message; for them, use send --durable.
     """
-    from mesh.cli.output.values import parse
+    from gossamer.mesh.cli.output.values import parse
 
     body = parse(value)
     with client_of(data, mesh) as client:
@@ -117,8 +117,8 @@ def subscribe(pattern: str, data: Path | None, mesh: str | None, as_json: bool) 
 
     In JSON a message has the keys topic, body, sender and id.
     """
-    from mesh.cli.output.member_names import MemberNames
-    from mesh.cli.output.values import show
+    from gossamer.mesh.cli.output.member_names import MemberNames
+    from gossamer.mesh.cli.output.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
@@ -142,8 +142,8 @@ def tap(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
     Each JSON object has the keys id, sender, to, time, ttl, priority and body.
     """
-    from mesh.cli.output.member_names import MemberNames
-    from mesh.cli.output.values import show
+    from gossamer.mesh.cli.output.member_names import MemberNames
+    from gossamer.mesh.cli.output.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
@@ -203,7 +203,7 @@ def dead_letters(
 
 def _show_letters(out: Output, letters: list[dict[str, Any]], field: str, words: str) -> None:
     """Print one durable message per line, with its ``field`` formatted by ``words``."""
-    from mesh.cli.output.values import show
+    from gossamer.mesh.cli.output.values import show
 
     if out.json:
         out.value(letters)

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from mesh.cli.commands.admin import administer
-from mesh.cli.input.options import PathName, client_of, command, node_options
-from mesh.cli.input.times import now_ms
-from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import ControlError
+from gossamer.mesh.cli.commands.admin import administer
+from gossamer.mesh.cli.input.options import PathName, client_of, command, node_options
+from gossamer.mesh.cli.input.times import now_ms
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.errors import ControlError
 
 if TYPE_CHECKING:
-    from mesh.trust.statements import Role
+    from gossamer.mesh.trust.statements import Role
 
 ENDS = {
     "expired": "the code has expired",
@@ -56,9 +56,9 @@ def pair(
         return
     if key_file is None:
         raise click.UsageError("NAME is for a mesh with invitations, and needs --key; with a secret, leave it out")
-    from mesh.base.node_names import NAME_BYTES_MAX, is_name
-    from mesh.cli.input.key_files import read_key
-    from mesh.transport.system_env import SystemEnv
+    from gossamer.mesh.base.node_names import NAME_BYTES_MAX, is_name
+    from gossamer.mesh.cli.input.key_files import read_key
+    from gossamer.transport.system_env import SystemEnv
 
     if not is_name(name):
         raise click.BadParameter(f"the name must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
@@ -70,7 +70,7 @@ def pair(
 
 def _show(events: Any, out: Output, own: Path | None) -> None:
     """Print the pairing events. On success, record the directory ``own`` as this machine's main node."""
-    from mesh.base.escaping import escape
+    from gossamer.mesh.base.escaping import escape
 
     for event in events:
         match event:
@@ -91,7 +91,7 @@ def _show(events: Any, out: Output, own: Path | None) -> None:
 
 
 def _record(data: Path) -> None:
-    from mesh.control.machine_node import record_machine_node
+    from gossamer.mesh.control.machine_node import record_machine_node
 
     try:
         record_machine_node(data)

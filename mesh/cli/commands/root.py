@@ -8,20 +8,20 @@ from importlib import import_module
 
 import click
 
-from mesh.base.extensions import INSTALLED, load
-from mesh.base.manifest import CommandEntry
-from mesh.cli.commands import exports, messages, nodes, state
-from mesh.cli.commands.admin import admin, invite, revoke
-from mesh.cli.commands.check import check, compact
-from mesh.cli.commands.pair import pair
-from mesh.cli.input.group import Group
-from mesh.cli.input.options import REACH, SELECT_NODE, add_join_options
-from mesh.cli.output.printer import Output
+from gossamer.mesh.base.extensions import INSTALLED, load
+from gossamer.mesh.base.manifest import CommandEntry
+from gossamer.mesh.cli.commands import exports, messages, nodes, state
+from gossamer.mesh.cli.commands.admin import admin, invite, revoke
+from gossamer.mesh.cli.commands.check import check, compact
+from gossamer.mesh.cli.commands.pair import pair
+from gossamer.mesh.cli.input.group import Group
+from gossamer.mesh.cli.input.options import REACH, SELECT_NODE, add_join_options
+from gossamer.mesh.cli.output.printer import Output
 
 
 def _prepare() -> None:
     if any(map(os.environ.get, ("GOSSAMER_CONFIG", "GOSSAMER_MESH", "GOSSAMER_NAME"))):
-        from mesh.cli.config.selection import select_node
+        from gossamer.mesh.cli.config.selection import select_node
 
         click.get_current_context().meta[SELECT_NODE] = select_node
 
@@ -52,7 +52,7 @@ gossamer = Group(
 
 def _print_version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
     if wanted and not ctx.resilient_parsing:
-        from mesh.base.version import own_version
+        from gossamer.mesh.base.version import own_version
 
         Output().value(f"gossamer {own_version()}")
         ctx.exit()
@@ -87,15 +87,15 @@ def _add_core_commands() -> None:
         if isinstance(command, click.Command):
             gossamer.add_command(_with_reach(command))
     summary = "Run this machine's node in the background, also after a reboot."
-    gossamer.add_lazy("service", summary, lambda: import_module("mesh.cli.commands.service").service)
+    gossamer.add_lazy("service", summary, lambda: import_module("gossamer.mesh.cli.commands.service").service)
     summary = "Give, list and withdraw rights beyond a role."
-    gossamer.add_lazy("grant", summary, lambda: import_module("mesh.cli.commands.grants").grant)
+    gossamer.add_lazy("grant", summary, lambda: import_module("gossamer.mesh.cli.commands.grants").grant)
     summary = "Import or export the records of a table, as CSV or JSON."
-    gossamer.add_lazy("table", summary, lambda: import_module("mesh.cli.commands.tables").table)
+    gossamer.add_lazy("table", summary, lambda: import_module("gossamer.mesh.cli.commands.tables").table)
     summary = "Run a SELECT over the tables of a space, in the dialect of SQLite."
-    gossamer.add_lazy("sql", summary, lambda: import_module("mesh.cli.commands.sql").sql)
+    gossamer.add_lazy("sql", summary, lambda: import_module("gossamer.mesh.cli.commands.sql").sql)
     summary = "Test nodes and apps in a deterministic simulation with injected faults."
-    gossamer.add_lazy("sim", summary, lambda: import_module("sim.tools.cli").group)
+    gossamer.add_lazy("sim", summary, lambda: import_module("gossamer.sim.tools.cli").group)
 
 
 def _load_command(extension: str, entry: CommandEntry) -> click.Command:

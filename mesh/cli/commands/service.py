@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from mesh.cli.input.options import node_options
-from mesh.cli.output.printer import Output
+from gossamer.mesh.cli.input.options import node_options
+from gossamer.mesh.cli.output.printer import Output
 
 
 @click.group()
@@ -30,9 +30,9 @@ def install(words: tuple[str, ...], is_printed: bool, data: Path | None, mesh: s
 
     On Linux it is a user unit of systemd that starts at boot. On macOS and Windows it starts at login.
     """
-    from mesh.base.escaping import escape
-    from mesh.cli.process import service_install
-    from mesh.cli.process.service_plan import plan_service
+    from gossamer.mesh.base.escaping import escape
+    from gossamer.mesh.cli.process import service_install
+    from gossamer.mesh.cli.process.service_plan import plan_service
 
     plan = plan_service(words, data, mesh)
     installer = service_install.this_installer()
@@ -51,7 +51,7 @@ def install(words: tuple[str, ...], is_printed: bool, data: Path | None, mesh: s
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def uninstall(as_json: bool) -> None:
     """Stop and remove the service. The node's data stays."""
-    from mesh.cli.process import service_install
+    from gossamer.mesh.cli.process import service_install
 
     was_installed = service_install.uninstall(service_install.this_installer())
     text = "the service is stopped and removed; its data stays" if was_installed else "no service is installed"

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.input.options import add_join_options, client_of, command, node_options, space_option
-from mesh.cli.input.takeovers import across_takeovers
-from mesh.cli.output.printer import complain
-from mesh.control.errors import NoNode
+from gossamer.mesh.cli.input.options import add_join_options, client_of, command, node_options, space_option
+from gossamer.mesh.cli.input.takeovers import across_takeovers
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import NoNode
 
 if TYPE_CHECKING:
-    from mesh.cli.output.sql_rows import RowPrinter
+    from gossamer.mesh.cli.output.sql_rows import RowPrinter
 
 
 @command()
@@ -54,8 +54,8 @@ def sql(
     CSV is as in `gossamer table export`: UTF-8 with a byte-order mark, and with an apostrophe before a text that is
     blank or begins like a formula. NULL is an empty cell, and bytes are Base64.
     """
-    from mesh.cli.output.sql_rows import RowPrinter
-    from mesh.control.sql_answer import SqlAnswer
+    from gossamer.mesh.cli.output.sql_rows import RowPrinter
+    from gossamer.mesh.control.sql_answer import SqlAnswer
 
     if as_json and as_csv:
         raise click.UsageError("--json and --csv cannot be combined")
@@ -90,8 +90,8 @@ def sql(
 def _query_stopped(
     absent: NoNode, data: Path | None, mesh: str | None, request: dict[str, Any], printer: RowPrinter
 ) -> None:
-    from mesh.cli.input.stopped_space import directory_instead, stopped_space
-    from mesh.cli.input.stopped_tables import answer_sql
+    from gossamer.mesh.cli.input.stopped_space import directory_instead, stopped_space
+    from gossamer.mesh.cli.input.stopped_tables import answer_sql
 
     directory = directory_instead(absent, data, mesh)
     outlines = {table["key"]: table["outline"] for table in request["tables"]}
@@ -104,9 +104,9 @@ def _query_stopped(
 
 def _given_table(option: str) -> dict[str, Any]:
     """Load the model that one --model names."""
-    from crdt.tables.model import model_of
-    from crdt.tables.outline import outline_of
-    from mesh.cli.input.models import load_model
+    from gossamer.crdt.tables.model import model_of
+    from gossamer.crdt.tables.outline import outline_of
+    from gossamer.mesh.cli.input.models import load_model
 
     key, _, target = option.partition("=")
     if not key or not target:

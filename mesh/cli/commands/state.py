@@ -9,9 +9,9 @@ from typing import Any, TypedDict, Unpack
 
 import click
 
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.input.options import client_of, command, complete_key, node_options, space_option, write_options
-from mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option
+from gossamer.mesh.cli.input.options import client_of, command, complete_key, node_options, space_option, write_options
+from gossamer.mesh.cli.output.printer import Output, complain
 
 
 @command()
@@ -68,7 +68,7 @@ def _with_value(do: str, help_text: str) -> click.Command:
     @click.argument("value")
     @write_options
     def write(key: str, value: str, **options: Unpack[WriteOptions]) -> None:
-        from mesh.cli.output.values import parse
+        from gossamer.mesh.cli.output.values import parse
 
         parsed = parse(value)
         _write(do, key, options, value=parsed)
@@ -102,7 +102,7 @@ remove = _with_value("remove", "Remove VALUE from the set KEY, if it is a member
 @write_options
 def edit(key: str, **options: Unpack[WriteOptions]) -> None:
     """Edit the text KEY in $EDITOR, and send your changes. Changes by others in the meantime are kept."""
-    from mesh.cli.input.editor import edited
+    from gossamer.mesh.cli.input.editor import edited
 
     with client_of(options["data"], options["mesh"]) as client:
         base = client.ask("text", key=key, space=options["space"])
@@ -155,8 +155,8 @@ def watch(key: str | None, space: str, data: Path | None, mesh: str | None, as_j
 
     Each JSON object has the keys space, key, path, type, value, origin and local.
     """
-    from mesh.cli.output.member_names import MemberNames
-    from mesh.cli.output.values import show
+    from gossamer.mesh.cli.output.member_names import MemberNames
+    from gossamer.mesh.cli.output.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)

@@ -11,12 +11,12 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from mesh.base.setting_names import variable_of
-from mesh.cli.config.keys import Keys, is_opposite
-from mesh.cli.config.sources import ConfigEntry, from_assignments, from_environment, from_file
-from mesh.cli.config.values import option_value, truth_of
-from mesh.cli.input.options import ServerOption
-from mesh.control.errors import Misused
+from gossamer.mesh.base.setting_names import variable_of
+from gossamer.mesh.cli.config.keys import Keys, is_opposite
+from gossamer.mesh.cli.config.sources import ConfigEntry, from_assignments, from_environment, from_file
+from gossamer.mesh.cli.config.values import option_value, truth_of
+from gossamer.mesh.cli.input.options import ServerOption
+from gossamer.mesh.control.errors import Misused
 
 # A flag also wins over the keys that it cannot be combined with.
 EXCLUDED = {"open": ("secret_file", "invite"), "secret_file": ("open",), "invite": ("open",)}
@@ -68,7 +68,7 @@ class Configuration:
             if key in given and not self._is_unused(option, given[key]):
                 self._set_option(ctx, option, given[key])
         if settings := {key: entry for key, entry in given.items() if key not in self.options and entry.value != ""}:
-            from mesh.cli.config.settings import settings_from
+            from gossamer.mesh.cli.config.settings import settings_from
 
             ctx.params["settings"] = settings_from(settings)
 
@@ -124,7 +124,7 @@ class Configuration:
             return False
         try:
             if option is None:
-                from mesh.cli.config.settings import settings_from
+                from gossamer.mesh.cli.config.settings import settings_from
 
                 settings_from({key: entry})
             else:

@@ -9,8 +9,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from mesh.base.urls.url import without_passwords
-from mesh.cli.config.configuration import Configuration
+from gossamer.mesh.base.urls.url import without_passwords
+from gossamer.mesh.cli.config.configuration import Configuration
 
 # These choose the node, or are good for one start. An invitation must not be stored.
 NOT_REPEATED = frozenset(("name", "mesh", "data", "invite", "restore", "member", "identity"))

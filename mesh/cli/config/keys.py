@@ -9,8 +9,8 @@ from functools import cache
 
 import click
 
-from mesh.cli.config.sources import ConfigEntry
-from mesh.cli.input.spelling import nearest
+from gossamer.mesh.cli.config.sources import ConfigEntry
+from gossamer.mesh.cli.input.spelling import nearest
 
 # Settings that are also options, and the arguments of ``Node`` that say the opposite of a flag.
 SAME_AS_OPTION = {"grace_s": "grace", "audit_enabled": "audit"}
@@ -77,7 +77,7 @@ class Keys:
 @cache
 def _setting_spellings() -> dict[str, list[str]]:
     """Return a setting's other names: with its class, as errors show it, or without its outer groups."""
-    from mesh.cli.config.settings import setting_keys
+    from gossamer.mesh.cli.config.settings import setting_keys
 
     spellings = defaultdict[str, list[str]](list)
     for key, group in setting_keys():

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, TypeAlias
 
-from mesh.base.extensions import entry_points, load
-from mesh.cli.config.sources import ConfigEntry
-from mesh.cli.config.values import setting_value
-from mesh.control.errors import Misused
-from mesh.core.config import NodeConfig
+from gossamer.mesh.base.extensions import entry_points, load
+from gossamer.mesh.cli.config.sources import ConfigEntry
+from gossamer.mesh.cli.config.values import setting_value
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.core.config import NodeConfig
 
 Settings: TypeAlias = Mapping[str, Any]
 """A dataclass of settings for "node", and for each extension that has one. Keys begin with that name, except "node"."""

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from mesh.base.setting_names import VARIABLE_PREFIX
-from mesh.control.errors import Misused
+from gossamer.mesh.base.setting_names import VARIABLE_PREFIX
+from gossamer.mesh.control.errors import Misused
 
 FILE_BYTES_MAX = 1 << 20  # all keys together take about 10 KB
 
@@ -35,7 +35,7 @@ def from_file(path: Path) -> list[ConfigEntry]:
     """The keys of a file, with dots after their tables. Raises ``Misused``."""
     import tomllib
 
-    from mesh.cli.input.text_files import text_of
+    from gossamer.mesh.cli.input.text_files import text_of
 
     try:
         with path.open("rb") as file:

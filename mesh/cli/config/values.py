@@ -12,11 +12,11 @@ from urllib.parse import quote, unquote
 
 import click
 
-from mesh.base.urls.url import FILE_OPTIONS
-from mesh.cli.config.sources import ConfigEntry
-from mesh.cli.input.options import Seconds
-from mesh.cli.input.times import duration_s
-from mesh.control.errors import Misused
+from gossamer.mesh.base.urls.url import FILE_OPTIONS
+from gossamer.mesh.cli.config.sources import ConfigEntry
+from gossamer.mesh.cli.input.options import Seconds
+from gossamer.mesh.cli.input.times import duration_s
+from gossamer.mesh.control.errors import Misused
 
 NUMBER_MAX = 1 << 62
 

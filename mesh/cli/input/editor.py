@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from mesh.control.errors import ControlError
+from gossamer.mesh.control.errors import ControlError
 
 BOM = "\ufeff"  # some editors begin a file with one
 

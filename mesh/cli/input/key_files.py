@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from mesh.cli.input.text_files import text_of
-from mesh.cli.output.printer import complain
-from mesh.control.errors import ControlError, Misused
-from mesh.transport.system.private_files import create_private_descriptor, how_to_hide, make_private_folder
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.invite import PREFIX, Invite
-from mesh.trust.key_text import TEXT_CHARS_MAX
+from gossamer.mesh.cli.input.text_files import text_of
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.invite import PREFIX, Invite
+from gossamer.mesh.trust.key_text import TEXT_CHARS_MAX
+from gossamer.transport.system.private_files import create_private_descriptor, how_to_hide, make_private_folder
 
 
 def read_invite(given: str, name: str | None = None) -> Invite:

@@ -7,12 +7,12 @@ from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any
 
-from crdt import InvalidValue
-from crdt.tables.model import model_of
-from crdt.typed.fields import has_fields
-from mesh.cli.input.modules import load_module
-from mesh.cli.input.spelling import choices
-from mesh.control.errors import ControlError, Misused
+from gossamer.crdt import InvalidValue
+from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.typed.fields import has_fields
+from gossamer.mesh.cli.input.modules import load_module
+from gossamer.mesh.cli.input.spelling import choices
+from gossamer.mesh.control.errors import ControlError, Misused
 
 REMEDY = "give --model a module or file and its class, such as app:Sale or shop/app.py:Sale"
 

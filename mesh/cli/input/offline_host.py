@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
-from mesh.base.errors import MeshError
-from mesh.control.data_directories import has_node_without_socket
-from mesh.control.errors import ControlError, NoNode
-from mesh.transport.base import StorageInUse
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.control.data_directories import has_node_without_socket
+from gossamer.mesh.control.errors import ControlError, NoNode
+from gossamer.transport.base import StorageInUse
 
 
 class OfflineHost(ExitStack):
@@ -21,11 +21,11 @@ class OfflineHost(ExitStack):
     def take_over(self) -> bool:
         """Return False if another process runs the node. Raises ``ControlError`` if it cannot start here."""
         # These imports take half a second, and a running node makes them unnecessary.
-        from mesh.control.client.folder_locks import hosting
-        from mesh.control.extension import ClientsExtension
-        from mesh.control.socket_extension import ControlSocket
-        from mesh.core import blocking
-        from mesh.core.offline_node import OfflineNode
+        from gossamer.mesh.control.client.folder_locks import hosting
+        from gossamer.mesh.control.extension import ClientsExtension
+        from gossamer.mesh.control.socket_extension import ControlSocket
+        from gossamer.mesh.core import blocking
+        from gossamer.mesh.core.offline_node import OfflineNode
 
         node = OfflineNode(self._directory)
         socket = ControlSocket.of(node)

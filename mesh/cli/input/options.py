@@ -11,9 +11,9 @@ from typing import Any, TypeVar, cast
 
 import click
 
-from mesh.base.extensions import MANIFESTS
-from mesh.base.manifest import Reach
-from mesh.cli.input.group import Command
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.mesh.base.manifest import Reach
+from gossamer.mesh.cli.input.group import Command
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -164,7 +164,7 @@ def add_join_options(command: click.Command) -> None:
 
 def join_arguments() -> list[str]:
     """These options as they were given, without passwords."""
-    from mesh.base.urls.url import without_passwords
+    from gossamer.mesh.base.urls.url import without_passwords
 
     meta = click.get_current_context().meta
     words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", without_passwords(each, {}))]
@@ -178,14 +178,14 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
 
     ``is_any``: any member of the mesh will do, as it does for the commands that have such a ``REACH``.
     """
-    from mesh.cli.output.printer import complain
+    from gossamer.mesh.cli.output.printer import complain
 
     ctx = click.get_current_context(silent=True)
     if ctx is not None and ctx.meta.get("gossamer.join"):
-        from mesh.cli.input.own_client import RemoteControl, new_client
+        from gossamer.mesh.cli.input.own_client import RemoteControl, new_client
 
         return RemoteControl(new_client(data, mesh))
-    from mesh.control.connection import connect
+    from gossamer.mesh.control.connection import connect
 
     if ctx is not None and REACH.get(str(ctx.find_root().invoked_subcommand)) in ("any node", "any member"):
         return connect(data, mesh, is_any=True, warn=complain)
@@ -194,7 +194,7 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
 
 def complete_key(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Return keys of the running node for shell completion, or none if no node runs."""
-    from mesh.control.errors import ControlError
+    from gossamer.mesh.control.errors import ControlError
 
     try:
         with client_of(ctx.params.get("data"), ctx.params.get("mesh")) as client:

@@ -11,19 +11,19 @@ from typing import Any, NamedTuple
 import click
 from click.core import ParameterSource
 
-from mesh.base.error_values import EXPECTED, to_value
-from mesh.base.errors import MeshError
-from mesh.base.extensions import entry_points, load
-from mesh.cli.input.key_files import read_invite
-from mesh.cli.output.printer import complain
-from mesh.client import Client
-from mesh.control import connection, requests
-from mesh.control.client.background import Background
-from mesh.control.client.errors import MeshUnreachable
-from mesh.control.connection import ANSWER_WAIT_S, END, connect
-from mesh.control.errors import ConnectionLost, ControlError, Misused, NoNode, Refused, Unanswered
-from mesh.control.session import Lost
-from mesh.core.control_request import NotSo
+from gossamer.mesh.base.error_values import EXPECTED, to_value
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.extensions import entry_points, load
+from gossamer.mesh.cli.input.key_files import read_invite
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.client import Client
+from gossamer.mesh.control import connection, requests
+from gossamer.mesh.control.client.background import Background
+from gossamer.mesh.control.client.errors import MeshUnreachable
+from gossamer.mesh.control.connection import ANSWER_WAIT_S, END, connect
+from gossamer.mesh.control.errors import ConnectionLost, ControlError, Misused, NoNode, Refused, Unanswered
+from gossamer.mesh.control.session import Lost
+from gossamer.mesh.core.control_request import NotSo
 
 CAUSE_S = 2.0  # how long a command that has lost its member tries to learn why
 REVOKED = "the member has ended the connection, since this client's invitation was revoked"
@@ -70,7 +70,7 @@ class NamedRequest(dict[str, Any]):
 
     @property
     def repeatable(self) -> bool:
-        from mesh.node import Node
+        from gossamer.mesh.node import Node
 
         modules = [module for extension in Node._EXTENSIONS for module in extension.control]
         kind = requests.requests_in((*requests.CORE, *modules)).get(self["do"])

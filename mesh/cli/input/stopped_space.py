@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
-from crdt.core.errors import CrdtError
-from mesh.base.errors import MeshError
-from mesh.control.data_directories import has_host, stopped_directory
-from mesh.control.errors import ConnectionLost, ControlError, NoNode
-from mesh.core.control_request import NotSo
-from mesh.core.stopped_node import StoredSpace, read_space
-from mesh.transport.base import StorageInUse
+from gossamer.crdt.core.errors import CrdtError
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.control.data_directories import has_host, stopped_directory
+from gossamer.mesh.control.errors import ConnectionLost, ControlError, NoNode
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.core.stopped_node import StoredSpace, read_space
+from gossamer.transport.base import StorageInUse
 
 
 def directory_instead(absent: NoNode, data: Path | None, mesh: str | None) -> Path:

@@ -9,19 +9,19 @@ from typing import Any
 
 import msgspec
 
-from crdt import Document, InvalidValue
-from crdt.core.value import Value
-from crdt.export.capture import estimate_entries
-from crdt.tables.flat import plain_records
-from crdt.tables.outlined_model import OutlinedModel, outlined_model
-from crdt.tables.reading import ABSENT, ids_in
-from crdt.tables.sql_tables import TableModel
-from mesh.control.errors import ControlError
-from mesh.control.sql_answer import SqlAnswer
-from mesh.control.sql_requests import stored_tables
-from mesh.control.table_file_requests import BATCH_RECORDS_MAX, TABLES_SHOWN, require_table
-from mesh.core.stopped_node import StoredSpace
-from mesh.core.stopped_sql import read_models, run_statement
+from gossamer.crdt import Document, InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.export.capture import estimate_entries
+from gossamer.crdt.tables.flat import plain_records
+from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
+from gossamer.crdt.tables.reading import ABSENT, ids_in
+from gossamer.crdt.tables.sql_tables import TableModel
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.sql_answer import SqlAnswer
+from gossamer.mesh.control.sql_requests import stored_tables
+from gossamer.mesh.control.table_file_requests import BATCH_RECORDS_MAX, TABLES_SHOWN, require_table
+from gossamer.mesh.core.stopped_node import StoredSpace
+from gossamer.mesh.core.stopped_sql import read_models, run_statement
 
 
 def export_items(doc: Document, space: str, table: str, *, list_fields: bool) -> Iterator[Any]:

@@ -15,15 +15,15 @@ from typing import IO, Any, Literal, TypeAlias
 import click
 from msgspec.msgpack import Encoder
 
-from crdt.core.value import Value, unpack
-from crdt.table_files.problems import BadFile, Problem
-from crdt.table_files.reading import ImportedTable
-from crdt.table_files.source import BLOCK_BYTES
-from mesh.cli.output.printer import complain
-from mesh.cli.output.progress import ProgressLine
-from mesh.control.connection import Client
-from mesh.control.errors import ConnectionLost, ControlError
-from mesh.control.session import PART_BYTES
+from gossamer.crdt.core.value import Value, unpack
+from gossamer.crdt.table_files.problems import BadFile, Problem
+from gossamer.crdt.table_files.reading import ImportedTable
+from gossamer.crdt.table_files.source import BLOCK_BYTES
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.output.progress import ProgressLine
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.errors import ConnectionLost, ControlError
+from gossamer.mesh.control.session import PART_BYTES
 
 Mode: TypeAlias = Literal["replace", "update", "missing"]
 

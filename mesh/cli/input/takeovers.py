@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
-from mesh.control.errors import ConnectionLost, NoNode
+from gossamer.mesh.control.errors import ConnectionLost, NoNode
 
 
 def across_takeovers(command: Callable[..., None]) -> Callable[..., None]:
@@ -16,8 +16,8 @@ def across_takeovers(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def run(**options: Any) -> None:
         # Imported here, so that `--help` stays quick.
-        from mesh.control.connection import TAKEOVER_POLL_S, TAKEOVER_S
-        from mesh.control.data_directories import is_shared
+        from gossamer.mesh.control.connection import TAKEOVER_POLL_S, TAKEOVER_S
+        from gossamer.mesh.control.data_directories import is_shared
 
         deadline = time.monotonic() + TAKEOVER_S
         while True:

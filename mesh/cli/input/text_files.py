@@ -2,7 +2,7 @@
 
 import json
 
-from mesh.control.errors import Misused
+from gossamer.mesh.control.errors import Misused
 
 
 def text_of(content: bytes, source: str) -> str:

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
-from mesh import Node
-from mesh.base.escaping import escape
-from mesh.cli.output.printer import EventLines
-from mesh.control.node_requests import Process, diagnosis
-from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, whom
-from mesh.core.restore_extension import RestoreExtension
-from mesh.protocol.facts import (
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.output.printer import EventLines
+from gossamer.mesh.control.node_requests import Process, diagnosis
+from gossamer.mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, whom
+from gossamer.mesh.core.restore_extension import RestoreExtension
+from gossamer.mesh.node import Node
+from gossamer.mesh.protocol.facts import (
     CLOCK_AHEAD_REMEDY,
     CertificateExpiring,
     ClockAhead,
@@ -34,8 +34,8 @@ from mesh.protocol.facts import (
     RightDenied,
     StateLost,
 )
-from mesh.transport.address import host_of
-from mesh.transport.identity import NodeId, Origin
+from gossamer.transport.address import host_of
+from gossamer.transport.identity import NodeId, Origin
 
 ALONE_S = 5.0  # a node that has found no peer by then prints why; on a LAN it takes a fraction of a second
 TRANSIENT = frozenset(

@@ -19,11 +19,11 @@ from contextvars import Context
 from datetime import UTC, datetime
 from typing import Any, TextIO, TypeAlias
 
-from mesh.base.loggers import FIELDS
-from mesh.messaging.content.received import at_work, handling
-from mesh.messaging.content.spans import ACTIVE, current_parent
-from mesh.protocol.facts import Fact, PeerRefused
-from mesh.transport.system import at_fork
+from gossamer.mesh.base.loggers import FIELDS
+from gossamer.mesh.messaging.content.received import at_work, handling
+from gossamer.mesh.messaging.content.spans import ACTIVE, current_parent
+from gossamer.mesh.protocol.facts import Fact, PeerRefused
+from gossamer.transport.system import at_fork
 
 ECS_VERSION = "8.11.0"
 BEGINNING = '{"@timestamp":'

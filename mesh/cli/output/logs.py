@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.base.escaping import escape_lines
+from gossamer.mesh.base.escaping import escape_lines
 
 if TYPE_CHECKING:
-    from mesh.cli.output.json_logs import JsonStream
+    from gossamer.mesh.cli.output.json_logs import JsonStream
 
 FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
@@ -99,7 +99,7 @@ def _install(handler: logging.Handler) -> None:
 
 def _show_as_json() -> None:
     """Switch all further output of the process to JSON."""
-    from mesh.cli.output.json_logs import EcsFormatter, JsonStream
+    from gossamer.mesh.cli.output.json_logs import EcsFormatter, JsonStream
 
     formatter = EcsFormatter()
     stdout = JsonStream(sys.stdout, "stdout", logging.INFO, formatter)

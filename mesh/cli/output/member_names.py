@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from mesh.base.escaping import escape
-from mesh.control.connection import Client
-from mesh.control.errors import ControlError
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.errors import ControlError
 
 ID_LETTERS = 51  # letters that identify the node: in the text of an actor, the 52nd includes a bit of its log id
 

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TextIO
 
-from mesh.base.escaping import escape, escape_lines
-from mesh.cli.output.values import show, show_lines, to_json
-from mesh.transport.system.console import is_same_output
+from gossamer.mesh.base.escaping import escape, escape_lines
+from gossamer.mesh.cli.output.values import show, show_lines, to_json
+from gossamer.transport.system.console import is_same_output
 
 STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # terminal style by member state
 
@@ -121,8 +121,8 @@ class EventLines:
     """
 
     def __init__(self, *, json: bool) -> None:
-        from mesh.cli.output.logs import json_streams
-        from mesh.cli.output.thread import Errors, OutputThread
+        from gossamer.mesh.cli.output.logs import json_streams
+        from gossamer.mesh.cli.output.thread import Errors, OutputThread
 
         self.json = json
         self._streams = json_streams()
@@ -144,7 +144,7 @@ class EventLines:
             return self._streams[0].formatter.event_line({"event": "dropped", "count": count}, f"{count} lines dropped")
         if self.json:
             return to_json({"event": "dropped", "count": count}) + "\n"
-        from mesh.core.diagnosis import counted
+        from gossamer.mesh.core.diagnosis import counted
 
         return f"({counted(count, 'line', 'lines')} not shown)\n"
 

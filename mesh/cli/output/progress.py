@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from mesh.base.escaping import escape
-from mesh.base.sizes import show_size
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.sizes import show_size
 
 LOGGED_BYTES = 16 << 20  # a smaller stage is over at once
 LOGGED_ITEMS = 50_000

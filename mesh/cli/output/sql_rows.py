@@ -9,8 +9,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Literal, TypeAlias
 
-from mesh.base.escaping import escape, escape_lines
-from mesh.cli.output.values import show, to_json
+from gossamer.mesh.base.escaping import escape, escape_lines
+from gossamer.mesh.cli.output.values import show, to_json
 
 Rows: TypeAlias = Sequence[Sequence[Any]]
 
@@ -37,8 +37,8 @@ class RowPrinter:
         self._is_first = False
 
     def _print_csv(self, columns: Sequence[str], rows: Rows) -> None:
-        from crdt.table_files.formulas import protected
-        from crdt.table_files.writing import BYTE_ORDER_MARK
+        from gossamer.crdt.table_files.formulas import protected
+        from gossamer.crdt.table_files.writing import BYTE_ORDER_MARK
 
         def cell(value: Any) -> Any:
             if isinstance(value, bytes):

@@ -6,16 +6,16 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import Value, unpack
-from crdt.table_files.columns import Columns, id_column_beside
-from crdt.table_files.problems import PROBLEMS_SHOWN, quoted
-from crdt.table_files.writing import BYTE_ORDER_MARK, CsvWriter, JsonLinesWriter
-from crdt.tables.model import model_of
-from mesh.base.escaping import escape_lines
-from mesh.cli.output.values import ascii_json
-from mesh.control.errors import ControlError
-from mesh.transport.system.console import keeps_unicode
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value, unpack
+from gossamer.crdt.table_files.columns import Columns, id_column_beside
+from gossamer.crdt.table_files.problems import PROBLEMS_SHOWN, quoted
+from gossamer.crdt.table_files.writing import BYTE_ORDER_MARK, CsvWriter, JsonLinesWriter
+from gossamer.crdt.tables.model import model_of
+from gossamer.mesh.base.escaping import escape_lines
+from gossamer.mesh.cli.output.values import ascii_json
+from gossamer.mesh.control.errors import ControlError
+from gossamer.transport.system.console import keeps_unicode
 
 
 class TableFile:

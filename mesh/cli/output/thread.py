@@ -11,9 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TextIO
 
-from mesh.base.escaping import escape_lines
-from mesh.transport.system import aside
-from mesh.transport.system.console import write_some
+from gossamer.mesh.base.escaping import escape_lines
+from gossamer.transport.system import aside
+from gossamer.transport.system.console import write_some
 
 BACKLOG_BYTES_MAX = 1 << 20  # size of lines that wait for a slow reader
 FLUSH_S = 1.0  # how long the exit waits for the remaining output

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from mesh.base.escaping import escape as escape
+from gossamer.mesh.base.escaping import escape as escape
 
 DEPTH_MAX = 64  # nesting depth of what is read or shown here; replicated values are bounded tighter, by the protocol
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-from mesh.cli.output.printer import complain
-from mesh.cli.process.up_options import UpOptions
-from mesh.control.connection import is_running
-from mesh.control.data_directories import data_directories, used_directories
-from mesh.control.machine_node import machine_node
-from mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
-from mesh.control.remembered import recall, recall_secret_file
-from mesh.core.stored_members import is_invited, mesh_id
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.process.up_options import UpOptions
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.data_directories import data_directories, used_directories
+from gossamer.mesh.control.machine_node import machine_node
+from gossamer.mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
+from gossamer.mesh.control.remembered import recall, recall_secret_file
+from gossamer.mesh.core.stored_members import is_invited, mesh_id
 
 # No advice here redirects into a file that may exist: that could destroy the only copy of a secret.
 LOOPBACK_ONLY = "only programs on this machine can reach this node"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.control.errors import Misused
-from mesh.transport.address import host_of
+from gossamer.mesh.control.errors import Misused
+from gossamer.transport.address import host_of
 
 
 def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> None:

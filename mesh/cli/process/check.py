@@ -10,19 +10,25 @@ from typing import Any
 
 import click
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.errors import MeshError
-from mesh.base.urls.url import HIDDEN, hide_passwords
-from mesh.cli.config.command import current_configuration
-from mesh.cli.config.configuration import Configuration
-from mesh.cli.config.keys import SAME_AS_OPTION, plain
-from mesh.cli.config.settings import setting_keys
-from mesh.cli.output.printer import Output
-from mesh.cli.process.up import build_node, read_remembered_secret, read_secret, secret_file_of, with_invitation
-from mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
-from mesh.control.errors import Misused
-from mesh.core.config import with_profile
-from mesh.trust.invite import PREFIX
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.urls.url import HIDDEN, hide_passwords
+from gossamer.mesh.cli.config.command import current_configuration
+from gossamer.mesh.cli.config.configuration import Configuration
+from gossamer.mesh.cli.config.keys import SAME_AS_OPTION, plain
+from gossamer.mesh.cli.config.settings import setting_keys
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.process.up import (
+    build_node,
+    read_remembered_secret,
+    read_secret,
+    secret_file_of,
+    with_invitation,
+)
+from gossamer.mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.core.config import with_profile
+from gossamer.mesh.trust.invite import PREFIX
 
 
 def check(options: UpOptions) -> None:

@@ -7,15 +7,23 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
-from mesh.base.waits import wait_until
-from mesh.control.errors import ControlError
-from mesh.transport.address import DEFAULT_PORT
-from mesh.transport.base import SECOND, Conduit, DialFailed, Env, Hint
-from mesh.transport.discovery.pairing_search import searching
-from mesh.transport.handshake import KNOCK
-from mesh.transport.identity import KEY_BYTES, Identity
-from mesh.transport.pairing import MALFORMED, TRIES_MAX, WRONG_CODE, JoinerExchange, Offer, PairingFailed, read_offer
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.control.errors import ControlError
+from gossamer.transport.address import DEFAULT_PORT
+from gossamer.transport.base import SECOND, Conduit, DialFailed, Env, Hint
+from gossamer.transport.discovery.pairing_search import searching
+from gossamer.transport.handshake import KNOCK
+from gossamer.transport.identity import KEY_BYTES, Identity
+from gossamer.transport.pairing import (
+    MALFORMED,
+    TRIES_MAX,
+    WRONG_CODE,
+    JoinerExchange,
+    Offer,
+    PairingFailed,
+    read_offer,
+)
+from gossamer.transport.tasks import cancel_and_wait
 
 SEARCH_S = 20.0  # guess: multicast discovery repeats its query within 10 s, and mDNS needs about 2 s
 OTHERS_S = 5.0  # after a refusal: another member of this network may show the code

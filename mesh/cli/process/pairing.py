@@ -6,24 +6,24 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from mesh.cli.process.joiner import Granted, Joiner, Skipped
-from mesh.cli.process.up_options import UpOptions, candidates, with_pairing
-from mesh.control.connection import is_running
-from mesh.control.data_directories import PAIRED_MEMBERS
-from mesh.control.errors import ControlError, Misused
-from mesh.control.machine_node import record_machine_node
-from mesh.control.remembered import recall, remember_pairing
-from mesh.core.node import system_env
-from mesh.core.stopped_node import stored_mesh
-from mesh.core.stored_members import has_data, is_invited, known_addresses, known_keys, mesh_id
-from mesh.transport.address import is_loopback, read_address, read_join
-from mesh.transport.base import Env
-from mesh.transport.errors import KeyFileUnsafe
-from mesh.transport.identity import KEY_BYTES, Identity
-from mesh.transport.keyfile import KEY_FILE, create_key, read_identity
-from mesh.transport.mesh_keys import admission
-from mesh.transport.pairing import Offer
-from mesh.transport.system.private_files import make_private_folder
+from gossamer.mesh.cli.process.joiner import Granted, Joiner, Skipped
+from gossamer.mesh.cli.process.up_options import UpOptions, candidates, with_pairing
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.data_directories import PAIRED_MEMBERS
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.control.machine_node import record_machine_node
+from gossamer.mesh.control.remembered import recall, remember_pairing
+from gossamer.mesh.core.node import system_env
+from gossamer.mesh.core.stopped_node import stored_mesh
+from gossamer.mesh.core.stored_members import has_data, is_invited, known_addresses, known_keys, mesh_id
+from gossamer.transport.address import is_loopback, read_address, read_join
+from gossamer.transport.base import Env
+from gossamer.transport.errors import KeyFileUnsafe
+from gossamer.transport.identity import KEY_BYTES, Identity
+from gossamer.transport.keyfile import KEY_FILE, create_key, read_identity
+from gossamer.transport.mesh_keys import admission
+from gossamer.transport.pairing import Offer
+from gossamer.transport.system.private_files import make_private_folder
 
 
 class _NodeLocation(NamedTuple):

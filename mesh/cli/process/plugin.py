@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import click
 
-from mesh.base.extensions import entry_points, load
-from mesh.cli.input.options import F
+from gossamer.mesh.base.extensions import entry_points, load
+from gossamer.mesh.cli.input.options import F
 
 if TYPE_CHECKING:
     from contextlib import AsyncExitStack
     from pathlib import Path
 
-    from mesh import Node
-    from mesh.cli.config.command import Section
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.config.command import Section
+    from gossamer.mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.node import Node
 
 
 class Plugin:

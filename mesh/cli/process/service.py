@@ -9,14 +9,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from mesh.cli.config.command import current_configuration
-from mesh.cli.config.configuration import Configuration
-from mesh.cli.config.settings import settings_from
-from mesh.cli.config.sources import ConfigEntry
-from mesh.cli.config.values import option_value
-from mesh.cli.output.printer import complain
-from mesh.control.errors import Misused
-from mesh.transport.system.service_manager import notify, on_reload_signal, watchdog_s
+from gossamer.mesh.cli.config.command import current_configuration
+from gossamer.mesh.cli.config.configuration import Configuration
+from gossamer.mesh.cli.config.settings import settings_from
+from gossamer.mesh.cli.config.sources import ConfigEntry
+from gossamer.mesh.cli.config.values import option_value
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import Misused
+from gossamer.transport.system.service_manager import notify, on_reload_signal, watchdog_s
 
 BEATS_PER_TIMEOUT = 3  # so that one may be lost
 LOG_LEVEL = "log_level"

@@ -13,19 +13,19 @@ from typing import NamedTuple
 import click
 from click.core import ParameterSource
 
-from mesh.base.adapter_errors import InvalidUrl
-from mesh.cli.config.command import current_configuration
-from mesh.cli.config.configuration import EXCLUDED
-from mesh.cli.config.given_options import given_options
-from mesh.cli.output.printer import complain
-from mesh.control.connection import Client, connect, is_running
-from mesh.control.data_directories import data_directories, state_folder, stopped_directory, used_directories
-from mesh.control.errors import ControlError, Misused, NoNode
-from mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
-from mesh.control.remembered import Start, recall
-from mesh.core.stored_members import is_invited
-from mesh.transport.keyfile import KEY_FILE
-from mesh.transport.system.services.base import Service
+from gossamer.mesh.base.adapter_errors import InvalidUrl
+from gossamer.mesh.cli.config.command import current_configuration
+from gossamer.mesh.cli.config.configuration import EXCLUDED
+from gossamer.mesh.cli.config.given_options import given_options
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.connection import Client, connect, is_running
+from gossamer.mesh.control.data_directories import data_directories, state_folder, stopped_directory, used_directories
+from gossamer.mesh.control.errors import ControlError, Misused, NoNode
+from gossamer.mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
+from gossamer.mesh.control.remembered import Start, recall
+from gossamer.mesh.core.stored_members import is_invited
+from gossamer.transport.keyfile import KEY_FILE
+from gossamer.transport.system.services.base import Service
 
 # With -P, as in the script `gossamer`, a file in the working folder cannot shadow a module.
 PROGRAM = (sys.executable, "-P", "-m", "gossamer")

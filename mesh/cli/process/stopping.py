@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from mesh.core.node import HAND_OVER_S
-from mesh.transport.system import aside
-from mesh.transport.system.signals import HANG_UP, on_stop_signal
-from mesh.transport.tasks import awaiting_frames
+from gossamer.mesh.core.node import HAND_OVER_S
+from gossamer.transport.system import aside
+from gossamer.transport.system.signals import HANG_UP, on_stop_signal
+from gossamer.transport.tasks import awaiting_frames
 
 REPEAT_S = 0.25  # a signal this soon after the first is a copy: `timeout` and `uv run` pass on what the group also gets
 CLOSE_S = 30.0  # for gateways, quota rights and the last writes to disk; a guess: together they wait at most 10 s
@@ -62,7 +62,9 @@ def _function_of(task: asyncio.Task[object]) -> str:
     """The innermost function that ``task`` waits in, outside asyncio and the shared waits."""
     name = task.get_name()
     for frame in awaiting_frames(task):
-        if not frame.f_globals.get("__name__", "").startswith(("asyncio.", "mesh.base.waits", "mesh.transport.tasks")):
+        if not frame.f_globals.get("__name__", "").startswith(
+            ("asyncio.", "gossamer.mesh.base.waits", "gossamer.transport.tasks")
+        ):
             name = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
     return name
 

@@ -19,37 +19,38 @@ from typing import Any
 
 import click
 
-from crdt.core.errors import CrdtError
-from mesh import Message, Node
-from mesh.base.adapter_errors import AdapterError, InvalidUrl
-from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
-from mesh.base.escaping import escape
-from mesh.base.version import own_version
-from mesh.cli.config.command import MemberCommand, current_configuration
-from mesh.cli.config.given_options import given_options
-from mesh.cli.output.event_lines import EventPrinter
-from mesh.cli.output.printer import EventLines, complain
-from mesh.cli.output.values import show
-from mesh.cli.process import advice
-from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
-from mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
-from mesh.control import data_directories
-from mesh.control.connection import is_running
-from mesh.control.errors import ControlError, Misused
-from mesh.control.remembered import FILE as REMEMBERED
-from mesh.control.remembered import Start, recall, recall_secret_file, remember, this_machine
-from mesh.control.server import ControlServer
-from mesh.core.node import HAND_OVER_S
-from mesh.transport.address import is_loopback, split_address
-from mesh.transport.base import StorageFault, StorageInUse
-from mesh.transport.errors import KeyFileUnsafe, TransportError
-from mesh.transport.keyfile import KEY_FILE
-from mesh.transport.mesh_keys import text_of
-from mesh.transport.system.files import remove
-from mesh.transport.system.private_files import make_private_folder
-from mesh.transport.system.signals import affordable_grace_s
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.crdt.core.errors import CrdtError
+from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
+from gossamer.mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.cli.config.command import MemberCommand, current_configuration
+from gossamer.mesh.cli.config.given_options import given_options
+from gossamer.mesh.cli.output.event_lines import EventPrinter
+from gossamer.mesh.cli.output.printer import EventLines, complain
+from gossamer.mesh.cli.output.values import show
+from gossamer.mesh.cli.process import advice
+from gossamer.mesh.cli.process.service import report_ready, report_stopping
+from gossamer.mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
+from gossamer.mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
+from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.control.remembered import FILE as REMEMBERED
+from gossamer.mesh.control.remembered import Start, recall, recall_secret_file, remember, this_machine
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.core.node import HAND_OVER_S
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.mesh.node import Node
+from gossamer.transport.address import is_loopback, split_address
+from gossamer.transport.base import StorageFault, StorageInUse
+from gossamer.transport.errors import KeyFileUnsafe, TransportError
+from gossamer.transport.keyfile import KEY_FILE
+from gossamer.transport.mesh_keys import text_of
+from gossamer.transport.system.files import remove
+from gossamer.transport.system.private_files import make_private_folder
+from gossamer.transport.system.signals import affordable_grace_s
+from gossamer.transport.tasks import cancel_and_wait
 
 SECRET_BYTES_MAX = 4096
 SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
@@ -122,7 +123,7 @@ def with_invitation(options: UpOptions) -> UpOptions:
     """``options`` with the text of their invitation, and with its mesh and name. Raises ``ControlError``."""
     if options.invite is None:
         return options
-    from mesh.cli.input.key_files import read_invite
+    from gossamer.mesh.cli.input.key_files import read_invite
 
     invite = read_invite(options.invite, options.name)
     mesh = invite.mesh if options.mesh == "default" else options.mesh
@@ -314,7 +315,7 @@ async def run(options: UpOptions, lines: EventLines, on_listening: Callable[[], 
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
     if options.pair_code is not None:  # before the signals are handled, so that Ctrl-C ends the search
-        from mesh.cli.process.pairing import pair
+        from gossamer.mesh.cli.process.pairing import pair
 
         options = await pair(options, options.pair_code)
     over = asyncio.Event()

@@ -12,18 +12,18 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from mesh.cli.config.settings import DEFAULTS, Settings
-from mesh.cli.process.plugin import Plugin
-from mesh.control import data_directories
-from mesh.control.connection import is_running
-from mesh.control.machine_node import machine_node, paired_directories
-from mesh.control.paired_mesh import PairedMesh, find_machine_node, mesh_of, name_of, paired_mesh
-from mesh.control.remembered import Remembered, first_host_name, recall
-from mesh.core.config import DEFAULT, NodeConfig, Profile
-from mesh.core.stored_members import known_keys, mesh_id
+from gossamer.mesh.cli.config.settings import DEFAULTS, Settings
+from gossamer.mesh.cli.process.plugin import Plugin
+from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.machine_node import machine_node, paired_directories
+from gossamer.mesh.control.paired_mesh import PairedMesh, find_machine_node, mesh_of, name_of, paired_mesh
+from gossamer.mesh.control.remembered import Remembered, first_host_name, recall
+from gossamer.mesh.core.config import DEFAULT, NodeConfig, Profile
+from gossamer.mesh.core.stored_members import known_keys, mesh_id
 
 if TYPE_CHECKING:
-    from mesh import Agent
+    from gossamer.mesh.extensions.agents.agent import Agent
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,10 +6,10 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
-from mesh.base.simulated_process import SIMULATED
-from mesh.transport.runtime.process_forks import keep
-from mesh.transport.system import at_fork
-from mesh.transport.system_env import BorrowedLoop, LoopThread
+from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.transport.runtime.process_forks import keep
+from gossamer.transport.system import at_fork
+from gossamer.transport.system_env import BorrowedLoop, LoopThread
 
 T = TypeVar("T")
 

@@ -7,16 +7,16 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import check_key
-from crdt.document import Document
-from crdt.tables.change import Record
-from crdt.tables.rows import Rows
-from crdt.tables.versions import saved_versions
-from mesh.control import table_requests as requests
-from mesh.control.client.table import ClientTable, TableMemory
-from mesh.core.blocking import live_object
-from mesh.transport.errors import Misuse
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import check_key
+from gossamer.crdt.document import Document
+from gossamer.crdt.tables.change import Record
+from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.versions import saved_versions
+from gossamer.mesh.control import table_requests as requests
+from gossamer.mesh.control.client.table import ClientTable, TableMemory
+from gossamer.mesh.core.blocking import live_object
+from gossamer.transport.errors import Misuse
 
 WRITES_MAX = 10_000  # the member does nothing else meanwhile, and finds a change too large only at its end
 

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from mesh.base.waits import wait_for_event, wait_until
-from mesh.control.client.invited_mesh import InvitedMesh
-from mesh.transport.base import SECOND, Conduit, DialFailed, Env, Link
-from mesh.transport.identity import KEY_BYTES, Identity, Mesh
-from mesh.transport.opening import Opening, Refusal
-from mesh.trust.gate import Gate
+from gossamer.mesh.base.waits import wait_for_event, wait_until
+from gossamer.mesh.control.client.invited_mesh import InvitedMesh
+from gossamer.mesh.trust.gate import Gate
+from gossamer.transport.base import SECOND, Conduit, DialFailed, Env, Link
+from gossamer.transport.identity import KEY_BYTES, Identity, Mesh
+from gossamer.transport.opening import Opening, Refusal
 
 DIAL_S = 5.0  # timeout for dialing one address, and again for its handshake
 NEXT_S = 0.25  # the next address is tried after this time, while the others go unanswered (RFC 8305)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from mesh.base.simulated_process import SIMULATED
-from mesh.transport.base import Env
-from mesh.transport.errors import Misuse
-from mesh.transport.system_env import SystemEnv
+from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.transport.base import Env
+from gossamer.transport.errors import Misuse
+from gossamer.transport.system_env import SystemEnv
 
 
 class _LocalEnv(SystemEnv):

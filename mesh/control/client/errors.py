@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdt.core.root_errors import MayHaveHappened
+from gossamer.crdt.core.root_errors import MayHaveHappened
 
 __all__ = ["MeshUnreachable"]
 

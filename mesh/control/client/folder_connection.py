@@ -14,19 +14,19 @@ from typing import Protocol
 
 import msgspec
 
-from mesh.base.waits import wait_for_event
-from mesh.base.write_id import SLOT_BYTES, WriteId
-from mesh.control.client.connection import Attempt, Connection, Request
-from mesh.control.client.errors import MeshUnreachable
-from mesh.control.client.failover import Memory
-from mesh.control.client.local_node import Admission
-from mesh.control.link_session import LinkSession
-from mesh.control.mesh_requests import Attach
-from mesh.control.session import Channel, Lost
-from mesh.core.control_request import NoSuchRequest
-from mesh.transport.backoff import Backoff
-from mesh.transport.base import Env
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.base.write_id import SLOT_BYTES, WriteId
+from gossamer.mesh.control.client.connection import Attempt, Connection, Request
+from gossamer.mesh.control.client.errors import MeshUnreachable
+from gossamer.mesh.control.client.failover import Memory
+from gossamer.mesh.control.client.local_node import Admission
+from gossamer.mesh.control.link_session import LinkSession
+from gossamer.mesh.control.mesh_requests import Attach
+from gossamer.mesh.control.session import Channel, Lost
+from gossamer.mesh.core.control_request import NoSuchRequest
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.base import Env
+from gossamer.transport.upkeep import Upkeep
 
 POLL_S = 0.02  # between two searches for the node while a request waits
 RESTART_S = 1.0  # after a start has failed during a takeover, so that other processes get their turn

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
-from mesh.control.data_directories import HOST_LOCK
-from mesh.transport.base import StorageFault
-from mesh.transport.runtime.process_forks import hold
-from mesh.transport.system import files
-from mesh.transport.system.private_files import make_private_folder
+from gossamer.mesh.control.data_directories import HOST_LOCK
+from gossamer.transport.base import StorageFault
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system import files
+from gossamer.transport.system.private_files import make_private_folder
 
 EDIT = "edit.lock"
 NEXT_EDIT = "next-edit.lock"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from mesh.transport.base import MILLISECOND, Env
-from mesh.transport.identity import Identity, Mesh
-from mesh.transport.mesh_keys import admission
-from mesh.trust.gate import Gate
-from mesh.trust.invite import Invite
-from mesh.trust.trust import Trust
+from gossamer.mesh.trust.gate import Gate
+from gossamer.mesh.trust.invite import Invite
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.base import MILLISECOND, Env
+from gossamer.transport.identity import Identity, Mesh
+from gossamer.transport.mesh_keys import admission
 
 
 @dataclass(frozen=True, slots=True, repr=False)

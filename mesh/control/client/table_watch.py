@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any, Generic, Self
 
-from crdt.tables.change import PlainChange, Record, RecordChange
-from crdt.tables.reading import ABSENT
-from mesh.base.errors import AnswerLost
-from mesh.control.client.connection import Connection, member_of
-from mesh.control.session import Channel, Lost
-from mesh.control.table_requests import WatchTable
-from mesh.transport.tasks import resolve_if_pending, start_later
+from gossamer.crdt.tables.change import PlainChange, Record, RecordChange
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.mesh.base.errors import AnswerLost
+from gossamer.mesh.control.client.connection import Connection, member_of
+from gossamer.mesh.control.session import Channel, Lost
+from gossamer.mesh.control.table_requests import WatchTable
+from gossamer.transport.tasks import resolve_if_pending, start_later
 
 
 class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):

@@ -4,7 +4,7 @@
 what messages carry.
 """
 
-from mesh.base.manifest import Manifest
+from gossamer.mesh.base.manifest import Manifest
 
 MANIFEST = Manifest(
     needs=("http", "records", "agents", "tasks", "gateway"),

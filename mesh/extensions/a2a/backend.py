@@ -27,16 +27,16 @@ from a2a.utils.signing import SignatureVerificationError, create_signature_verif
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from jwt.exceptions import InvalidKeyError
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.a2a.cards import BINDINGS
-from mesh.extensions.a2a.exchange import exchange, keep_error_data
-from mesh.extensions.a2a.parts import to_a2a
-from mesh.extensions.a2a.replies import ReplyBuilder
-from mesh.extensions.a2a.request_info import SKILL
-from mesh.extensions.a2a.task_view import CONTROL
-from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
-from mesh.extensions.gateway.backends.http_errors import explain_response
-from mesh.extensions.gateway.http.outbound import (
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.a2a.cards import BINDINGS
+from gossamer.mesh.extensions.a2a.exchange import exchange, keep_error_data
+from gossamer.mesh.extensions.a2a.parts import to_a2a
+from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.mesh.extensions.a2a.request_info import SKILL
+from gossamer.mesh.extensions.a2a.task_view import CONTROL
+from gossamer.mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
+from gossamer.mesh.extensions.gateway.backends.http_errors import explain_response
+from gossamer.mesh.extensions.gateway.http.outbound import (
     NotAllowed,
     Outbound,
     Token,
@@ -45,8 +45,8 @@ from mesh.extensions.gateway.http.outbound import (
     token_now,
     without_secrets,
 )
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId
 
 ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
 ANSWER_S = 300.0

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from mesh.messaging.content.part import Part
+from gossamer.mesh.messaging.content.part import Part
 
 ADK_TYPE = "adk_type"  # a key of the metadata
 MEDIA = ("image", "audio", "video")  # kinds of blocks; any other file is a "file"

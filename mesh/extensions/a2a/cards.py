@@ -21,10 +21,10 @@ from a2a.types import (
 from a2a.utils.signing import create_agent_card_signer
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.request_info import LEGACY, VERSION, Target, takes_messages
-from mesh.extensions.a2a.task_view import CONTROL
-from mesh.extensions.gateway.base.mesh_access import Offer
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.request_info import LEGACY, VERSION, Target, takes_messages
+from gossamer.mesh.extensions.a2a.task_view import CONTROL
+from gossamer.mesh.extensions.gateway.base.mesh_access import Offer
 
 BINDINGS = ("JSONRPC", "HTTP+JSON")
 TEXT = "text/plain"

@@ -10,20 +10,20 @@ from typing import Any
 
 import msgspec
 
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.backend import A2ABackend, Keys, Position, Unsent
-from mesh.extensions.a2a.replies import is_plain
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.call import Call
-from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn, describe
-from mesh.extensions.gateway.backends.conversation_state import ConversationState
-from mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent
-from mesh.extensions.gateway.backends.tool_list import Tool
-from mesh.extensions.gateway.base.external_functions import TIMEOUT_S
-from mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
-from mesh.extensions.gateway.http.outbound import Token, without_secrets
-from mesh.messaging.content.part import Part
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.backend import A2ABackend, Keys, Position, Unsent
+from gossamer.mesh.extensions.a2a.replies import is_plain
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.call import Call
+from gossamer.mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn, describe
+from gossamer.mesh.extensions.gateway.backends.conversation_state import ConversationState
+from gossamer.mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent
+from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
+from gossamer.mesh.extensions.gateway.base.external_functions import TIMEOUT_S
+from gossamer.mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
+from gossamer.mesh.extensions.gateway.http.outbound import Token, without_secrets
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.transport.bounded_dict import BoundedDict
 
 HELD_BYTES_MAX = 128 * 1024  # observed messages that wait in the saved state, which has to fit into a message
 NO_SKILLS = "the agent card lists no skills, so it has no capability yet. Use node.remote(url, backend=A2ABackend())"

@@ -16,13 +16,13 @@ from weakref import WeakValueDictionary
 import msgspec
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from mesh.base.errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.extensions.a2a.request_info import RequestInfo
-from mesh.extensions.a2a.task_origins import SPACE
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.gateway.base.mesh_access import CALL_S, NodeAccess, Offer
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.a2a.request_info import RequestInfo
+from gossamer.mesh.extensions.a2a.task_origins import SPACE
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.gateway.base.mesh_access import CALL_S, NodeAccess, Offer
 
 KEY = "talk/"
 ARRIVES_S = 0.5

@@ -13,9 +13,9 @@ from a2a.client import Client
 from a2a.types import GetTaskRequest
 from a2a.utils.errors import A2AError
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.a2a.replies import ReplyBuilder
-from mesh.transport.backoff import Backoff
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.transport.backoff import Backoff
 
 POLL_S = 0.05  # interval for polling a task that is not streamed
 POLL_MAX_S = 2.0  # the pause doubles up to this

@@ -23,24 +23,24 @@ from a2a.types import (
     TaskStatusUpdateEvent,
 )
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.function_threads import HERE
-from mesh.extensions.a2a.cards import own_card
-from mesh.extensions.a2a.parts import from_a2a, to_a2a
-from mesh.extensions.a2a.raw import ENVELOPE, Envelope, fragments, packed, read_envelope, unpacked
-from mesh.extensions.a2a.request_info import CallerUser
-from mesh.extensions.a2a.task_view import ASKING, ENDED, add_message, apply_event
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.gateway.base.external_functions import as_word
-from mesh.extensions.gateway.base.task_owners import origin_in
-from mesh.extensions.gateway.base.values import to_parts, with_parts
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.tasks.execution.context import TaskContext, status_of
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.entries import Answered
-from mesh.extensions.tasks.journal.errors import Fatal
-from mesh.messaging.content.part import Part
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.function_threads import HERE
+from gossamer.mesh.extensions.a2a.cards import own_card
+from gossamer.mesh.extensions.a2a.parts import from_a2a, to_a2a
+from gossamer.mesh.extensions.a2a.raw import ENVELOPE, Envelope, fragments, packed, read_envelope, unpacked
+from gossamer.mesh.extensions.a2a.request_info import CallerUser
+from gossamer.mesh.extensions.a2a.task_view import ASKING, ENDED, add_message, apply_event
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.gateway.base.external_functions import as_word
+from gossamer.mesh.extensions.gateway.base.task_owners import origin_in
+from gossamer.mesh.extensions.gateway.base.values import to_parts, with_parts
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext, status_of
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.entries import Answered
+from gossamer.mesh.extensions.tasks.journal.errors import Fatal
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.transport.tasks import start_later
 
 CANCEL_S = 4.0  # time for an executor's ``cancel``; a gateway waits a little longer for the end of the task
 

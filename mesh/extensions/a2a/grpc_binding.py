@@ -18,16 +18,16 @@ from a2a.utils.constants import VERSION_HEADER
 from a2a.utils.errors import InvalidParamsError
 from cryptography.x509 import load_pem_x509_certificate
 
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.request_info import LEGACY, VERSION, RequestInfo, without_patch
-from mesh.extensions.a2a.sdk_repairs import check_legacy_bytes
-from mesh.extensions.a2a.tasks import ACCESS_DENIED
-from mesh.extensions.gateway.http.request_spans import request_span
-from mesh.extensions.http.admission import Admission, Refused
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.http.tls import CLIENT, Tls, name_in
-from mesh.messaging.content.spans import outside_spans
-from mesh.transport.address import split_address
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.request_info import LEGACY, VERSION, RequestInfo, without_patch
+from gossamer.mesh.extensions.a2a.sdk_repairs import check_legacy_bytes
+from gossamer.mesh.extensions.a2a.tasks import ACCESS_DENIED
+from gossamer.mesh.extensions.gateway.http.request_spans import request_span
+from gossamer.mesh.extensions.http.admission import Admission, Refused
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.http.tls import CLIENT, Tls, name_in
+from gossamer.mesh.messaging.content.spans import outside_spans
+from gossamer.transport.address import split_address
 
 END_S = 2.0  # how long open streams may continue when the server stops
 LEGACY_METHODS = f"/{a2a_v0_3_pb2.DESCRIPTOR.package}."  # their names begin with this

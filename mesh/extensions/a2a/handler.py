@@ -11,27 +11,27 @@ from a2a.types import Message, Role, Task
 from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError
 from a2a.utils.task import apply_history_length, validate_history_length
 
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.conversations import Conversations
-from mesh.extensions.a2a.listing import listed
-from mesh.extensions.a2a.parts import to_a2a
-from mesh.extensions.a2a.push_targets import PushTargets
-from mesh.extensions.a2a.questions import is_open, note_shown
-from mesh.extensions.a2a.request_info import RequestInfo, arguments_for, info_of, takes_messages, wanted
-from mesh.extensions.a2a.streams import PREFIX, StreamsExtension
-from mesh.extensions.a2a.task_view import CONTROL, View
-from mesh.extensions.a2a.tasks import Tasks, a2a_errors, snapshot
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.base.mesh_access import Offer
-from mesh.extensions.gateway.base.stopping import Stopped, Stopping
-from mesh.extensions.gateway.base.values import parts_in, to_reply, with_parts
-from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
-from mesh.messaging.content.part import Part
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.conversations import Conversations
+from gossamer.mesh.extensions.a2a.listing import listed
+from gossamer.mesh.extensions.a2a.parts import to_a2a
+from gossamer.mesh.extensions.a2a.push_targets import PushTargets
+from gossamer.mesh.extensions.a2a.questions import is_open, note_shown
+from gossamer.mesh.extensions.a2a.request_info import RequestInfo, arguments_for, info_of, takes_messages, wanted
+from gossamer.mesh.extensions.a2a.streams import PREFIX, StreamsExtension
+from gossamer.mesh.extensions.a2a.task_view import CONTROL, View
+from gossamer.mesh.extensions.a2a.tasks import Tasks, a2a_errors, snapshot
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.gateway.base.mesh_access import Offer
+from gossamer.mesh.extensions.gateway.base.stopping import Stopped, Stopping
+from gossamer.mesh.extensions.gateway.base.values import parts_in, to_reply, with_parts
+from gossamer.mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
+from gossamer.mesh.messaging.content.part import Part
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 TASK = "gossamer.task"  # in the state of a request: the id of its durable task, once that is known
 

@@ -18,10 +18,10 @@ from a2a.utils.task import (
     validate_page_size,
 )
 
-from mesh.extensions.a2a.questions import note_shown
-from mesh.extensions.a2a.request_info import RequestInfo
-from mesh.extensions.a2a.task_origins import context_of
-from mesh.extensions.a2a.tasks import Tasks, a2a_errors, snapshot
+from gossamer.mesh.extensions.a2a.questions import note_shown
+from gossamer.mesh.extensions.a2a.request_info import RequestInfo
+from gossamer.mesh.extensions.a2a.task_origins import context_of
+from gossamer.mesh.extensions.a2a.tasks import Tasks, a2a_errors, snapshot
 
 AT_ONCE = 32  # tasks that are read at the same time
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection
 
-from mesh.extensions.tasks.journal.entries import StepTry
-from mesh.messaging.content.part import Part
+from gossamer.mesh.extensions.tasks.journal.entries import StepTry
+from gossamer.mesh.messaging.content.part import Part
 
 
 class Output:

@@ -19,9 +19,9 @@ from a2a.utils.errors import InvalidParamsError
 from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct, Value
 
-from mesh.extensions.gateway.base.values import NOTHING, to_json
-from mesh.extensions.http.numbers import SAFE_MAX, may_be_rounded
-from mesh.messaging.content.part import Part
+from gossamer.mesh.extensions.gateway.base.values import NOTHING, to_json
+from gossamer.mesh.extensions.http.numbers import SAFE_MAX, may_be_rounded
+from gossamer.mesh.messaging.content.part import Part
 
 EXACT = "gossamer.exact"  # data and metadata as MessagePack
 

@@ -18,18 +18,18 @@ from a2a.utils.errors import A2AError, TaskNotFoundError
 from a2a.utils.proto_utils import to_stream_response
 from google.protobuf.json_format import MessageToDict
 
-from mesh.base.errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.push_targets import KEY, PushTargets
-from mesh.extensions.a2a.questions import note_shown
-from mesh.extensions.a2a.task_origins import SPACE
-from mesh.extensions.a2a.tasks import Tasks, snapshot
-from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
-from mesh.extensions.tasks.api.firm_handle import FirmHandle
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.transport.tasks import cancel_and_wait, start_later
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.push_targets import KEY, PushTargets
+from gossamer.mesh.extensions.a2a.questions import note_shown
+from gossamer.mesh.extensions.a2a.task_origins import SPACE
+from gossamer.mesh.extensions.a2a.tasks import Tasks, snapshot
+from gossamer.mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
+from gossamer.mesh.extensions.tasks.api.firm_handle import FirmHandle
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.transport.tasks import cancel_and_wait, start_later
 
 GATEWAY = "gateway/"
 POLL_S = 5.0  # how often the set of live gateways is checked

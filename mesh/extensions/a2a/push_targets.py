@@ -9,8 +9,8 @@ from a2a.server.tasks.push_notification_config_store import normalize_push_notif
 from a2a.types import ListTaskPushNotificationConfigsResponse, TaskPushNotificationConfig
 from a2a.utils.errors import InvalidParamsError, TaskNotFoundError
 
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.task_origins import SPACE
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.task_origins import SPACE
 
 TARGETS_MAX = 10  # per task
 TASKS_MAX = 10_000  # tasks with targets, per namespace, so that one user cannot use up the limit of another

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from mesh.extensions.a2a.task_view import View
-from mesh.extensions.gateway.base.shown_questions import note_question
+from gossamer.mesh.extensions.a2a.task_view import View
+from gossamer.mesh.extensions.gateway.base.shown_questions import note_question
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 
 def is_open(task: TaskHandle, view: View) -> bool:

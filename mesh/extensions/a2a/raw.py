@@ -8,7 +8,7 @@ import msgspec
 from a2a.types import Message, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent
 from google.protobuf.message import DecodeError
 
-from mesh.extensions.gateway.base.values import RAW
+from gossamer.mesh.extensions.gateway.base.values import RAW
 
 MESSAGE = "a2a_message"  # a parameter of this name gets the whole message
 ENVELOPE = "a2a_envelope"  # the rest of its request: a parameter, a key beside an answer, and the note of a cancel

@@ -10,11 +10,11 @@ from typing import Any
 
 from a2a.types import Role, TaskState
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.a2a.parts import doubtful_in, from_a2a
-from mesh.extensions.a2a.task_view import EMPTIED, OMITTED, OUTPUT, REFUSAL, RESULT, SHAPE, question_id
-from mesh.extensions.gateway.backends.base import Reply, describe
-from mesh.messaging.content.part import Part
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.a2a.parts import doubtful_in, from_a2a
+from gossamer.mesh.extensions.a2a.task_view import EMPTIED, OMITTED, OUTPUT, REFUSAL, RESULT, SHAPE, question_id
+from gossamer.mesh.extensions.gateway.backends.base import Reply, describe
+from gossamer.mesh.messaging.content.part import Part
 
 WORKING = frozenset({TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING})
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})

@@ -16,19 +16,19 @@ from a2a.helpers import new_text_message
 from a2a.types import Artifact, StreamResponse, Task, TaskArtifactUpdateEvent, TaskState, TaskStatusUpdateEvent
 from a2a.utils.errors import TaskNotCancelableError, TaskNotFoundError, UnsupportedOperationError
 
-from crdt.typed.schema_reader import Schema, is_untyped, options_of
-from mesh.base.errors import MeshError, NoHandler, UnknownMember
-from mesh.core.extension import Context, Extension
-from mesh.extensions.a2a.parts import to_a2a
-from mesh.extensions.a2a.task_view import EMPTIED, ENDED, OMITTED, OUTPUT, SHAPE, apply_event, status
-from mesh.extensions.a2a.tasks import a2a_errors
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.base.schemas import is_part
-from mesh.extensions.gateway.base.task_owners import Origin, Scope
-from mesh.extensions.gateway.base.values import to_reply, with_parts
-from mesh.messaging.content.received import Request
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId
+from gossamer.crdt.typed.schema_reader import Schema, is_untyped, options_of
+from gossamer.mesh.base.errors import MeshError, NoHandler, UnknownMember
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.a2a.parts import to_a2a
+from gossamer.mesh.extensions.a2a.task_view import EMPTIED, ENDED, OMITTED, OUTPUT, SHAPE, apply_event, status
+from gossamer.mesh.extensions.a2a.tasks import a2a_errors
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.gateway.base.schemas import is_part
+from gossamer.mesh.extensions.gateway.base.task_owners import Origin, Scope
+from gossamer.mesh.extensions.gateway.base.values import to_reply, with_parts
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId
 
 PREFIX = "stream-"
 REQUEST = "mesh/a2a-stream"

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from a2a.types import Message
 
-from mesh.extensions.gateway.base.task_owners import origin_in
+from gossamer.mesh.extensions.gateway.base.task_owners import origin_in
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 SPACE = "mesh.a2a"  # the other state that all gateways share
 USED = "a2a/used"  # a note in a task's record: its caller has used its id, so the answer with that id has arrived

@@ -18,13 +18,13 @@ from a2a.types import (
 )
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from crdt.typed.schema_reader import Schema
-from mesh.extensions.a2a.output import Output
-from mesh.extensions.a2a.parts import to_a2a
-from mesh.extensions.a2a.raw import Fragments, unpacked
-from mesh.extensions.gateway.base.mesh_access import is_answer, value_of
-from mesh.extensions.gateway.base.values import result_refusal, to_parts
-from mesh.messaging.content.part import Part
+from gossamer.crdt.typed.schema_reader import Schema
+from gossamer.mesh.extensions.a2a.output import Output
+from gossamer.mesh.extensions.a2a.parts import to_a2a
+from gossamer.mesh.extensions.a2a.raw import Fragments, unpacked
+from gossamer.mesh.extensions.gateway.base.mesh_access import is_answer, value_of
+from gossamer.mesh.extensions.gateway.base.values import result_refusal, to_parts
+from gossamer.mesh.messaging.content.part import Part
 
 STATES = {
     "created": TaskState.TASK_STATE_SUBMITTED,

@@ -18,25 +18,25 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from mesh.base.errors import AccessDenied, BodyInvalid, MeshError, ValueRefused
-from mesh.base.loggers import escaping_logger
-from mesh.base.retry_hints import rate_limit_s
-from mesh.core.node import CoreNode
-from mesh.extensions.a2a.parts import doubtful_in, from_value, parts_of
-from mesh.extensions.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
-from mesh.extensions.a2a.request_info import RequestInfo, info_of
-from mesh.extensions.a2a.task_origins import USED, context_of, history_of, to_store
-from mesh.extensions.a2a.task_view import CONTROL, View
-from mesh.extensions.gateway.base.mesh_access import ListIncomplete, NodeAccess, Offer
-from mesh.extensions.gateway.base.shown_questions import was_shown
-from mesh.extensions.gateway.base.values import to_answer
-from mesh.extensions.http.numbers import Rounded, with_integers
-from mesh.extensions.records.errors import NoQuorum
-from mesh.extensions.tasks.api.firm_handle import FirmHandle
-from mesh.extensions.tasks.journal.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
+from gossamer.mesh.base.errors import AccessDenied, BodyInvalid, MeshError, ValueRefused
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.a2a.parts import doubtful_in, from_value, parts_of
+from gossamer.mesh.extensions.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
+from gossamer.mesh.extensions.a2a.request_info import RequestInfo, info_of
+from gossamer.mesh.extensions.a2a.task_origins import USED, context_of, history_of, to_store
+from gossamer.mesh.extensions.a2a.task_view import CONTROL, View
+from gossamer.mesh.extensions.gateway.base.mesh_access import ListIncomplete, NodeAccess, Offer
+from gossamer.mesh.extensions.gateway.base.shown_questions import was_shown
+from gossamer.mesh.extensions.gateway.base.values import to_answer
+from gossamer.mesh.extensions.http.numbers import Rounded, with_integers
+from gossamer.mesh.extensions.records.errors import NoQuorum
+from gossamer.mesh.extensions.tasks.api.firm_handle import FirmHandle
+from gossamer.mesh.extensions.tasks.journal.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 CANCEL_S = 5.0  # how long to wait for a canceled task to end; then its current state is reported
 SAME_MAX = 100  # tasks that one message may start

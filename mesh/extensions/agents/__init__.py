@@ -5,7 +5,7 @@ Programs define agents with ``agent``. ``directory`` lists the providers (the ag
 node.
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("records",),

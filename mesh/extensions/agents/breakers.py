@@ -15,7 +15,7 @@ from collections.abc import Collection, Hashable, Iterator
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.transport.bounded_dict import BoundedDict
 
 K = TypeVar("K", bound=Hashable)
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
-from mesh.transport.identity import NodeId
-from mesh.trust.principal import Principal
+from gossamer.mesh.trust.principal import Principal
+from gossamer.transport.identity import NodeId
 
 
 class NotRun(Exception):

@@ -13,8 +13,8 @@ from typing import Any, Generic, Protocol
 
 import msgspec
 
-from crdt.typed.plain import plain
-from mesh.base.errors import (
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.base.errors import (
     AnswerLost,
     BodyInvalid,
     Busy,
@@ -25,29 +25,29 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from mesh.base.retry_hints import rate_limit_s
-from mesh.base.type_variables import Result
-from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
-from mesh.extensions.agents.breakers import Breakers
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.directory import Directory, Offer
-from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
-from mesh.extensions.agents.job_progress import JobProgress
-from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
-from mesh.extensions.agents.metrics import AgentMetrics
-from mesh.extensions.agents.provider_choice import LoadBalancer, Provider
-from mesh.extensions.agents.records import AgentEntry, may_call
-from mesh.extensions.agents.reserved_slots import STARVED_S
-from mesh.extensions.agents.results import Marked, as_type
-from mesh.extensions.agents.spaces import SPACE
-from mesh.extensions.agents.waiting import CURRENT_TRY, SERVES_STEP, CurrentTry
-from mesh.extensions.agents.wire import FULL, INVALID, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
-from mesh.messaging.content.part import is_parts
-from mesh.messaging.content.received import Encoded
-from mesh.transport.backoff import pause_after
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId, fingerprint
-from mesh.trust.policy import Need
+from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.core.extension import CATCH_UP_S, JOIN_S, Context
+from gossamer.mesh.extensions.agents.breakers import Breakers
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.directory import Directory, Offer
+from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
+from gossamer.mesh.extensions.agents.job_progress import JobProgress
+from gossamer.mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
+from gossamer.mesh.extensions.agents.metrics import AgentMetrics
+from gossamer.mesh.extensions.agents.provider_choice import LoadBalancer, Provider
+from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
+from gossamer.mesh.extensions.agents.reserved_slots import STARVED_S
+from gossamer.mesh.extensions.agents.results import Marked, as_type
+from gossamer.mesh.extensions.agents.spaces import SPACE
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, SERVES_STEP, CurrentTry
+from gossamer.mesh.extensions.agents.wire import FULL, INVALID, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
+from gossamer.mesh.messaging.content.part import is_parts
+from gossamer.mesh.messaging.content.received import Encoded
+from gossamer.mesh.trust.policy import Need
+from gossamer.transport.backoff import pause_after
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId, fingerprint
 
 ASKED_MAX = 8  # providers that one call tries, refusals included
 SUBSET_ABOVE = 64  # with more providers than this, a node prefers its own subset

@@ -8,20 +8,20 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.errors import AnswerLost
-from mesh.control.client.connection import Connection
-from mesh.control.mesh_requests import from_plain
-from mesh.control.session import Lost
-from mesh.extensions.agents.caller import RETRIES, Answers
-from mesh.extensions.agents.control import Call, CallStream, Turn
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.extension import matching
-from mesh.extensions.agents.parameters import plain
-from mesh.extensions.agents.records import AgentRecord
-from mesh.extensions.agents.results import as_type
-from mesh.messaging.content.spans import parent_text
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.base.errors import AnswerLost
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.mesh_requests import from_plain
+from gossamer.mesh.control.session import Lost
+from gossamer.mesh.extensions.agents.caller import RETRIES, Answers
+from gossamer.mesh.extensions.agents.control import Call, CallStream, Turn
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.extension import matching
+from gossamer.mesh.extensions.agents.parameters import plain
+from gossamer.mesh.extensions.agents.records import AgentRecord
+from gossamer.mesh.extensions.agents.results import as_type
+from gossamer.mesh.messaging.content.spans import parent_text
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import cancel_and_wait
 
 _END = object()
 

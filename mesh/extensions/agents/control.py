@@ -10,10 +10,10 @@ from typing import Any, Literal
 
 import msgspec
 
-from mesh.base.dangers import Danger
-from mesh.control.async_client import AsyncClient
-from mesh.control.errors import ControlError
-from mesh.core.control_request import (
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.core.control_request import (
     ControlQuery,
     ControlRequest,
     ControlStream,
@@ -22,17 +22,17 @@ from mesh.core.control_request import (
     Seconds,
     member,
 )
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.drain import danger_of_drain
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.pools import pools
-from mesh.extensions.agents.records import AgentRecord, Capability, check_word
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.agents.wire import DRAIN
-from mesh.messaging.content.spans import Parent
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.drain import danger_of_drain
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.pools import pools
+from gossamer.mesh.extensions.agents.records import AgentRecord, Capability, check_word
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.agents.wire import DRAIN
+from gossamer.mesh.messaging.content.spans import Parent
+from gossamer.mesh.trust.policy import Need
+from gossamer.transport.identity import NodeId
 
 CREW_ANSWER_S = 2.0  # less than the timeout of a probe: a warm-up may block the event loop of its node
 

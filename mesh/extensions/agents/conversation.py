@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 OBSERVED_MAX = 256  # messages queued for one turn
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from mesh.extensions.agents.directory import Directory
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.agents.directory import Directory
+from gossamer.transport.identity import NodeId
 
 
 class Process(NamedTuple):

@@ -11,8 +11,8 @@ from hashlib import blake2b
 from itertools import filterfalse
 from typing import Any
 
-from crdt.typed.fields import fields_of
-from crdt.typed.plain import plain
+from gossamer.crdt.typed.fields import fields_of
+from gossamer.crdt.typed.plain import plain
 
 DIGEST_BYTES = 8
 VALUES_MAX = 200_000  # in one digest, which is computed on the event loop; a larger value is opaque

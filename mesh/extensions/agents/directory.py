@@ -22,14 +22,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh.base.callbacks import Callbacks
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Peer
-from mesh.extensions.agents.records import AgentEntry, AgentRecord, Capability, State, decode, encode
-from mesh.extensions.agents.spaces import SPACE, directory_spaces
-from mesh.transport.base import Timer
-from mesh.transport.identity import NodeId, Origin
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.extensions.agents.records import AgentEntry, AgentRecord, Capability, State, decode, encode
+from gossamer.mesh.extensions.agents.spaces import SPACE, directory_spaces
+from gossamer.transport.base import Timer
+from gossamer.transport.identity import NodeId, Origin
+from gossamer.transport.upkeep import Upkeep
 
 DEPARTED_LOGS_MIN = 32  # fewer logs of departed nodes are not worth a new generation (a guess: they take 30 kB)
 ABSENT_S = 60.0  # a node that is down for longer counts as departed (a guess: most partitions and restarts are shorter)

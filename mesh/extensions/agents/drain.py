@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from mesh.base.dangers import Danger
-from mesh.extensions.agents.records import AgentRecord
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.extensions.agents.records import AgentRecord
 
 
 def danger_of_drain(agents: Iterable[AgentRecord], member: str) -> Danger:

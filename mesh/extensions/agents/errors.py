@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, timedelta
 
-from crdt.core.root_errors import TryAgain, UsageError
-from mesh.base import durations
-from mesh.base.errors import MeshError
-from mesh.transport.identity import NodeId
-from mesh.transport.system import wall_s
+from gossamer.crdt.core.root_errors import TryAgain, UsageError
+from gossamer.mesh.base import durations
+from gossamer.mesh.base.errors import MeshError
+from gossamer.transport.identity import NodeId
+from gossamer.transport.system import wall_s
 
 __all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded", "UnexpectedResult"]
 

@@ -6,23 +6,23 @@ import builtins
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.durations import CALL_S, to_seconds
-from mesh.control.extension import ClientsExtension
-from mesh.core.extension import Context, Extension
-from mesh.extensions.agents.metrics import AgentMetrics
-from mesh.extensions.agents.spaces import directory_spaces
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.base.durations import CALL_S, to_seconds
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.agents.metrics import AgentMetrics
+from gossamer.mesh.extensions.agents.spaces import directory_spaces
+from gossamer.transport.upkeep import UpkeepCall
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from mesh.extensions.agents.agent import Agent
-    from mesh.extensions.agents.call import Observers
-    from mesh.extensions.agents.caller import Selector
-    from mesh.extensions.agents.host import Host, TaskRunner
-    from mesh.extensions.agents.job_versions import Pushes
-    from mesh.extensions.agents.records import AgentRecord
-    from mesh.transport.base import Timer
+    from gossamer.mesh.extensions.agents.agent import Agent
+    from gossamer.mesh.extensions.agents.call import Observers
+    from gossamer.mesh.extensions.agents.caller import Selector
+    from gossamer.mesh.extensions.agents.host import Host, TaskRunner
+    from gossamer.mesh.extensions.agents.job_versions import Pushes
+    from gossamer.mesh.extensions.agents.records import AgentRecord
+    from gossamer.transport.base import Timer
 
 STALE_CHECK_S = 10.0  # delay after a membership change, by which this node has the directory (a guess)
 
@@ -30,7 +30,7 @@ STALE_CHECK_S = 10.0  # delay after a membership change, by which this node has 
 class AgentsExtension(Extension):
     """Implements the agent methods of ``Node``. Other extensions set ``task_runner`` (tasks), ``pushes`` (folders)."""
 
-    control = ("mesh.extensions.agents.control",)
+    control = ("gossamer.mesh.extensions.agents.control",)
     task_runner: TaskRunner | None = None
     pushes: Pushes | None = None
 
@@ -83,7 +83,7 @@ class AgentsExtension(Extension):
     def host(self) -> Host:
         """The running agents and the directory, created at first use."""
         if self._host is None:
-            from mesh.extensions.agents.host import Host
+            from gossamer.mesh.extensions.agents.host import Host
 
             self._host = Host(self.context, self.task_runner, self._metrics, self.on_answered)
             self._host.folder_version = self._folder_version
@@ -100,7 +100,7 @@ class AgentsExtension(Extension):
 
         ``is_outdated``: it has failed to load a later version, so calls and new tasks should ask it last.
         """
-        from mesh.extensions.agents.records import TITLE_CHARS_MAX
+        from gossamer.mesh.extensions.agents.records import TITLE_CHARS_MAX
 
         self._folder_version = version[-TITLE_CHARS_MAX:]
         self._is_outdated = is_outdated
@@ -114,7 +114,7 @@ class AgentsExtension(Extension):
             if self._context is not None:
                 self.host.add(agent)
             else:
-                from mesh.extensions.agents.records import check_listable
+                from gossamer.mesh.extensions.agents.records import check_listable
 
                 check_listable(agent.entry(), [each.entry() for each in self.added])
             self.added.append(agent)
@@ -161,7 +161,7 @@ class AgentsExtension(Extension):
         agent: str | None,
         **options: Any,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:
-        from mesh.extensions.agents.parallel_map import ParallelMap
+        from gossamer.mesh.extensions.agents.parallel_map import ParallelMap
 
         selector = _selector(capability, namespace=namespace, version=version, tags=tags, agent=agent)
         host = self.host
@@ -187,7 +187,7 @@ def matching(
 
 
 def _selector(capability: str, **selected: Any) -> Selector:
-    from mesh.extensions.agents.caller import Selector
+    from gossamer.mesh.extensions.agents.caller import Selector
 
     if callable(capability):
         raise TypeError(

@@ -14,7 +14,7 @@ from pathlib import PurePath
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from mesh.extensions.agents.digests import digest
+from gossamer.mesh.extensions.agents.digests import digest
 
 FUNCTIONS_MAX = 64  # functions that one fingerprint follows through closures
 

@@ -12,23 +12,23 @@ from typing import Any, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from crdt.core.value import VALUE_BYTES_MAX
-from mesh.base.dangers import Danger
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.agents.agent import Agent, Function
-from mesh.extensions.agents.call import Observers
-from mesh.extensions.agents.caller import Caller
-from mesh.extensions.agents.directory import Directory
-from mesh.extensions.agents.errors import NotPrivate
-from mesh.extensions.agents.metrics import AgentMetrics
-from mesh.extensions.agents.open_calls import OpenCalls
-from mesh.extensions.agents.records import check_listable
-from mesh.extensions.agents.rights import PROVIDE
-from mesh.extensions.agents.runner import Runner
-from mesh.extensions.agents.wire import DRAIN, LOAD, handler_name
-from mesh.messaging.content.received import Request
-from mesh.trust.policy import Need
+from gossamer.crdt.core.value import VALUE_BYTES_MAX
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.agent import Agent, Function
+from gossamer.mesh.extensions.agents.call import Observers
+from gossamer.mesh.extensions.agents.caller import Caller
+from gossamer.mesh.extensions.agents.directory import Directory
+from gossamer.mesh.extensions.agents.errors import NotPrivate
+from gossamer.mesh.extensions.agents.metrics import AgentMetrics
+from gossamer.mesh.extensions.agents.open_calls import OpenCalls
+from gossamer.mesh.extensions.agents.records import check_listable
+from gossamer.mesh.extensions.agents.rights import PROVIDE
+from gossamer.mesh.extensions.agents.runner import Runner
+from gossamer.mesh.extensions.agents.wire import DRAIN, LOAD, handler_name
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.mesh.trust.policy import Need
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 RESERVE_BYTES = 32 << 10  # space in a node's directory record that imported tools leave free for later agents

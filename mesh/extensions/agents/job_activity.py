@@ -8,7 +8,7 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 GAP_S = 0.5  # guess: a job fills a free slot within a round trip
 

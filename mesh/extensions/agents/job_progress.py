@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from math import inf
 
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.transport.bounded_dict import BoundedDict
 
 PROVIDERS_MAX = 4096  # beyond this, the one that has been silent for longest is forgotten
 

@@ -10,10 +10,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.extensions.agents.directory import Offer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.directory import Offer
+from gossamer.transport.identity import NodeId
 
 log = escaping_logger("gossamer.agents")
 

@@ -14,16 +14,16 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed import packing
-from crdt.typed.conversion import Mismatch
-from mesh.base.errors import Busy
-from mesh.base.waits import retry
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.messaging.content.received import Encoded, Request
-from mesh.transport.codec import encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.crdt.typed import packing
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.mesh.base.errors import Busy
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.messaging.content.received import Encoded, Request
+from gossamer.transport.codec import encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
 CHUNK_BYTES = 128 << 10

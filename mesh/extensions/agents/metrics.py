@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
 
-from mesh.core.metrics import Histogram, Labels, Metrics, Series
+from gossamer.mesh.core.metrics import Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.agent import Agent
+    from gossamer.mesh.extensions.agents.agent import Agent
 
 AGENT = ("namespace", "agent")
 CAPABILITY = (*AGENT, "capability")

@@ -6,11 +6,11 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.agents.wire import STOPPING
-from mesh.messaging.content.received import Request, at_work
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.wire import STOPPING
+from gossamer.mesh.messaging.content.received import Request, at_work
+from gossamer.transport.identity import NodeId
 
 NOTICE_S = 1.0  # guess: for a caller to confirm that it knows of the stop. Its next call may be lost otherwise
 

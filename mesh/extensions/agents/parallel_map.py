@@ -16,24 +16,24 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mesh.base.errors import AnswerLost, RequestTimeout
-from mesh.base.loggers import escaping_logger
-from mesh.base.retry_hints import LATE, NO_MODULE, hint_of, rate_limit_s
-from mesh.base.tracebacks import TRACEBACK_HEADING
-from mesh.core.extension import Context
-from mesh.extensions.agents.call_window import CallWindow
-from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
-from mesh.extensions.agents.crashes import Crashes, Process
-from mesh.extensions.agents.directory import Directory, Offer
-from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, UnexpectedResult
-from mesh.extensions.agents.job_versions import JobVersions, Pushes
-from mesh.extensions.agents.provider_choice import LIMIT_USUAL
-from mesh.extensions.agents.records import version_label
-from mesh.extensions.agents.reserved_slots import JobCalls
-from mesh.extensions.agents.results import as_type, split_batch
-from mesh.extensions.agents.waiting import HOLDER
-from mesh.extensions.agents.wire import Ask
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import AnswerLost, RequestTimeout
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.retry_hints import LATE, NO_MODULE, hint_of, rate_limit_s
+from gossamer.mesh.base.tracebacks import TRACEBACK_HEADING
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.call_window import CallWindow
+from gossamer.mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
+from gossamer.mesh.extensions.agents.crashes import Crashes, Process
+from gossamer.mesh.extensions.agents.directory import Directory, Offer
+from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy, UnexpectedResult
+from gossamer.mesh.extensions.agents.job_versions import JobVersions, Pushes
+from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
+from gossamer.mesh.extensions.agents.records import version_label
+from gossamer.mesh.extensions.agents.reserved_slots import JobCalls
+from gossamer.mesh.extensions.agents.results import as_type, split_batch
+from gossamer.mesh.extensions.agents.waiting import HOLDER
+from gossamer.mesh.extensions.agents.wire import Ask
+from gossamer.transport.identity import NodeId
 
 CALLS_MAX = 4096  # calls in flight for one job, whatever its concurrency
 STOPS_MAX = 16  # stops and earlier crashes that may lose an idempotent call; further ones use up its retries

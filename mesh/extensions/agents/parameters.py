@@ -12,16 +12,16 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import UNSET
 
-from crdt.typed.constraints import is_pydantic_field
-from crdt.typed.conversion import Mismatch
-from crdt.typed.converter import Converter, converter_of, schema_of
-from crdt.typed.differences import Difference, differences
-from crdt.typed.fields import fields_of, is_structure, keys_of
-from crdt.typed.hints import field_types
-from crdt.typed.plain import SCALARS, plain
-from crdt.typed.schema import default_keyword
-from crdt.typed.schema_reader import PARAMETERS
-from mesh.extensions.agents.call import Call
+from gossamer.crdt.typed.constraints import is_pydantic_field
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.converter import Converter, converter_of, schema_of
+from gossamer.crdt.typed.differences import Difference, differences
+from gossamer.crdt.typed.fields import fields_of, is_structure, keys_of
+from gossamer.crdt.typed.hints import field_types
+from gossamer.crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.schema import default_keyword
+from gossamer.crdt.typed.schema_reader import PARAMETERS
+from gossamer.mesh.extensions.agents.call import Call
 
 __all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here
 

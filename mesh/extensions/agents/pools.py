@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.records import AgentRecord, version_label
-from mesh.extensions.agents.wire import LOAD, handler_name
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.records import AgentRecord, version_label
+from gossamer.mesh.extensions.agents.wire import LOAD, handler_name
+from gossamer.transport.identity import NodeId
 
 ANSWER_S = 2.0  # a node that takes longer to report its load counts as having no free slots
 ASKED_AT_ONCE = 64

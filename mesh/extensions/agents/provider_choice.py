@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Generic, TypeVar
 
-from mesh.extensions.agents.config import ScoreWeights
-from mesh.transport.base import SECOND
+from gossamer.mesh.extensions.agents.config import ScoreWeights
+from gossamer.transport.base import SECOND
 
 K = TypeVar("K", bound=Hashable)
 

@@ -10,9 +10,9 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from crdt.core.errors import InvalidValue
-from crdt.core.value import pack
-from mesh.core.membership import Member
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import pack
+from gossamer.mesh.core.membership import Member
 
 State: TypeAlias = Literal["active", "draining", "maintenance", "disconnected"]
 WORD_CHARS_MAX = 64

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, get_origin
 
-from crdt.typed.converter import converter_of
-from crdt.typed.custom import NumpyArray
-from crdt.typed.hints import type_name
-from crdt.typed.plain import plain
-from mesh.extensions.agents.errors import UnexpectedResult
-from mesh.messaging.content.part import is_parts
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.crdt.typed.custom import NumpyArray
+from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.extensions.agents.errors import UnexpectedResult
+from gossamer.mesh.messaging.content.part import is_parts
 
 
 class Marked(NamedTuple):

@@ -1,5 +1,5 @@
 """The permissions that the agents extension checks in a mesh by invitation."""
 
-from mesh.trust.policy import Need
+from gossamer.mesh.trust.policy import Need
 
 PROVIDE = Need(None, "run agents")

@@ -11,38 +11,48 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from crdt.typed.plain import plain
-from mesh.base.error_texts import leaves
-from mesh.base.errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.base.rate_limits import RateLimits
-from mesh.base.retry_hints import rate_limit_s
-from mesh.base.tracebacks import WANTS_TRACEBACK
-from mesh.core import function_threads as threads
-from mesh.core.dropped_calls import NodeCalls
-from mesh.core.extension import Context
-from mesh.core.function_threads import HERE
-from mesh.extensions.agents.agent import Agent, Function, Hook, Loop
-from mesh.extensions.agents.call import Answered, Call, NotRun, Observers
-from mesh.extensions.agents.errors import RetryAfter
-from mesh.extensions.agents.hooks import Hooks
-from mesh.extensions.agents.job_activity import Job, JobActivity
-from mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
-from mesh.extensions.agents.metrics import CallMetrics
-from mesh.extensions.agents.open_calls import OpenCalls
-from mesh.extensions.agents.parameters import ArgumentsRefused
-from mesh.extensions.agents.provider_choice import LIMIT_USUAL
-from mesh.extensions.agents.records import AgentEntry, may_call
-from mesh.extensions.agents.reserved_slots import Reservations
-from mesh.extensions.agents.results import marked
-from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
-from mesh.extensions.agents.wire import FULL, INVALID, OK, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
-from mesh.messaging.content.received import Declined, Encoded, Request
-from mesh.messaging.content.spans import ACTIVE
-from mesh.transport.backoff import Backoff
-from mesh.transport.codec import encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.base.error_texts import leaves
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.rate_limits import RateLimits
+from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.base.tracebacks import WANTS_TRACEBACK
+from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.core.dropped_calls import NodeCalls
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.function_threads import HERE
+from gossamer.mesh.extensions.agents.agent import Agent, Function, Hook, Loop
+from gossamer.mesh.extensions.agents.call import Answered, Call, NotRun, Observers
+from gossamer.mesh.extensions.agents.errors import RetryAfter
+from gossamer.mesh.extensions.agents.hooks import Hooks
+from gossamer.mesh.extensions.agents.job_activity import Job, JobActivity
+from gossamer.mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
+from gossamer.mesh.extensions.agents.metrics import CallMetrics
+from gossamer.mesh.extensions.agents.open_calls import OpenCalls
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
+from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
+from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
+from gossamer.mesh.extensions.agents.reserved_slots import Reservations
+from gossamer.mesh.extensions.agents.results import marked
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
+from gossamer.mesh.extensions.agents.wire import (
+    FULL,
+    INVALID,
+    OK,
+    RETRY_AFTER,
+    SENT,
+    Answer,
+    Ask,
+    as_body,
+    handler_name,
+)
+from gossamer.mesh.messaging.content.received import Declined, Encoded, Request
+from gossamer.mesh.messaging.content.spans import ACTIVE
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.codec import encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
 LOOP_WAIT_MAX_S = 60.0  # the longest delay before a failing loop runs again

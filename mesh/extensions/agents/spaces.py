@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.core.extension import Context
+from gossamer.mesh.core.extension import Context
 
 SPACE = "mesh.providers"
 PRIVATE_SPACE = "mesh.agents"  # in a private namespace, whose spaces cannot be dropped

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from crdt.typed.differences import differences
-from crdt.typed.plain import plain
-from mesh.base.callbacks import log
-from mesh.base.durations import to_seconds
-from mesh.extensions.agents.fingerprints import Fingerprint, code_fingerprint
-from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.agents.records import TITLE_CHARS_MAX, Capability
+from gossamer.crdt.typed.differences import differences
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.extensions.agents.fingerprints import Fingerprint, code_fingerprint
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.agents.records import TITLE_CHARS_MAX, Capability
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.cron import Cron
+    from gossamer.mesh.extensions.agents.cron import Cron
 
 RETRIES = 2  # attempts after the first one, by default
 KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
@@ -120,8 +120,8 @@ def _code_name(function: Callable[..., Any]) -> str:
 
 
 def _schedule(name: str, cron: str, timezone: str | tzinfo) -> Cron:
-    from mesh.extensions.agents.cron import Cron
-    from mesh.extensions.agents.time_zones import zone_of
+    from gossamer.mesh.extensions.agents.cron import Cron
+    from gossamer.mesh.extensions.agents.time_zones import zone_of
 
     return Cron(cron, zone_of(timezone), name)
 

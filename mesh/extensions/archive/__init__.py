@@ -5,7 +5,7 @@ URL of a database, ``forwarder`` sends them on from there, so an outage only del
 ``interface`` defines the driver interface, and each driver is named for its database.
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("connections", "records", "agents", "tasks"),

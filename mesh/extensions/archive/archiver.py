@@ -10,25 +10,25 @@ from math import isinf
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.errors import StorageFault
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context, StoredItem
-from mesh.core.hand_over import Round, fate, hand_over
-from mesh.extensions.archive.collector import Collector
-from mesh.extensions.archive.hand_over import HandOver
-from mesh.extensions.archive.history import FindRequest, Reply, newest, read_pages
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, valid_time
-from mesh.extensions.archive.local import STATEMENT_IDS, LocalArchive
-from mesh.extensions.archive.losses import Losses
-from mesh.extensions.archive.visibility import visible
-from mesh.extensions.archive.wire import FILE
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context, StoredItem
+from gossamer.mesh.core.hand_over import Round, fate, hand_over
+from gossamer.mesh.extensions.archive.collector import Collector
+from gossamer.mesh.extensions.archive.hand_over import HandOver
+from gossamer.mesh.extensions.archive.history import FindRequest, Reply, newest, read_pages
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, valid_time
+from gossamer.mesh.extensions.archive.local import STATEMENT_IDS, LocalArchive
+from gossamer.mesh.extensions.archive.losses import Losses
+from gossamer.mesh.extensions.archive.visibility import visible
+from gossamer.mesh.extensions.archive.wire import FILE
 
 if TYPE_CHECKING:
-    from mesh.extensions.archive.database import Database
-    from mesh.extensions.archive.drivers import Target
-    from mesh.extensions.archive.forwarder import Forwarder
-    from mesh.extensions.archive.mirror import Mirror
+    from gossamer.mesh.extensions.archive.database import Database
+    from gossamer.mesh.extensions.archive.drivers import Target
+    from gossamer.mesh.extensions.archive.forwarder import Forwarder
+    from gossamer.mesh.extensions.archive.mirror import Mirror
 
 SWEEP_S = 1.0  # a query waits this long for the sweep after a start, which does the newest tasks first
 DATABASE_S = 6.0  # and this long for the database, which is less than other members wait
@@ -61,12 +61,12 @@ class Archiver:
 
     def _connect(self, target: Target | None, path: Path | None, mirrors: tuple[str, ...]) -> None:
         """Without a target, mirrors are tables in the node's own file. A simulated node has them in memory."""
-        from mesh.base.urls.url import Url
-        from mesh.extensions.archive.database import Database
-        from mesh.extensions.archive.drivers import Target
-        from mesh.extensions.archive.forwarder import Forwarder
-        from mesh.extensions.archive.memory import MemoryArchive
-        from mesh.extensions.archive.mirror import Mirror
+        from gossamer.mesh.base.urls.url import Url
+        from gossamer.mesh.extensions.archive.database import Database
+        from gossamer.mesh.extensions.archive.drivers import Target
+        from gossamer.mesh.extensions.archive.forwarder import Forwarder
+        from gossamer.mesh.extensions.archive.memory import MemoryArchive
+        from gossamer.mesh.extensions.archive.mirror import Mirror
 
         own = Target(Url("sqlite", path=str(path)))
         if path is None:

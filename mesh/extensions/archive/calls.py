@@ -6,14 +6,14 @@ from asyncio import CancelledError
 from itertools import count
 from typing import Any
 
-from mesh.base.error_texts import message_of
-from mesh.core.extension import Context
-from mesh.extensions.agents.call import Answered
-from mesh.extensions.archive.collector import Collector
-from mesh.extensions.archive.interface import valid_time
-from mesh.extensions.archive.items import Item, encode, holders_of
-from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
-from mesh.messaging.content.spans import ACTIVE
+from gossamer.mesh.base.error_texts import message_of
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.call import Answered
+from gossamer.mesh.extensions.archive.collector import Collector
+from gossamer.mesh.extensions.archive.interface import valid_time
+from gossamer.mesh.extensions.archive.items import Item, encode, holders_of
+from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
+from gossamer.mesh.messaging.content.spans import ACTIVE
 
 ERROR_CHARS_MAX = 1000
 

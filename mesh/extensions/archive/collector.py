@@ -16,18 +16,18 @@ from contextlib import suppress
 import msgspec
 from msgspec import Struct
 
-from mesh.base.errors import StorageFault
-from mesh.base.setting_names import how_to_set
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.extensions.archive.interface import valid_time
-from mesh.extensions.archive.items import ArchivedJournal, Item, encode, holders_of, row_id_of
-from mesh.extensions.archive.local import BATCH_BYTES, LocalArchive
-from mesh.extensions.archive.losses import Losses
-from mesh.extensions.records.index import END, FIRST, ended_ms_of, key_of
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.wire import Kind, Row
-from mesh.extensions.tasks.journal.entries import Ended, decode
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.base.setting_names import how_to_set
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.archive.interface import valid_time
+from gossamer.mesh.extensions.archive.items import ArchivedJournal, Item, encode, holders_of, row_id_of
+from gossamer.mesh.extensions.archive.local import BATCH_BYTES, LocalArchive
+from gossamer.mesh.extensions.archive.losses import Losses
+from gossamer.mesh.extensions.records.index import END, FIRST, ended_ms_of, key_of
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.wire import Kind, Row
+from gossamer.mesh.extensions.tasks.journal.entries import Ended, decode
 
 WRITE_AFTER_S = 0.5  # delay from the first item of a batch to its write
 WRITE_EVERY_S = 5.0  # at most, unless a database waits for them: a commit costs as much as a hundred items

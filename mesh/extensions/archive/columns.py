@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from mesh.extensions.archive.interface import Kind
+from gossamer.mesh.extensions.archive.interface import Kind
 
 DEPTH_MAX = 64  # MongoDB stores 100 levels. Deeper parts become "…"
 

@@ -6,11 +6,11 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlQuery
-from mesh.core.node import CoreNode
-from mesh.extensions.archive.extension import ArchiveExtension
-from mesh.extensions.archive.history import ArchiveList
-from mesh.extensions.archive.interface import ArchiveRow, Kind, Position, Time
+from gossamer.mesh.core.control_request import ControlQuery
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.archive.extension import ArchiveExtension
+from gossamer.mesh.extensions.archive.history import ArchiveList
+from gossamer.mesh.extensions.archive.interface import ArchiveRow, Kind, Position, Time
 
 ROWS_MAX = 1000  # rows in one response
 LARGE = ("arguments", "result", "traceback")

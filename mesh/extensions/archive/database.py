@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from mesh.core.extension import Context
-from mesh.extensions.archive.drivers import Target
-from mesh.extensions.archive.errors import RowRefused
-from mesh.extensions.archive.interface import KINDS, Archive, ArchiveQuery, ArchiveRow
-from mesh.extensions.archive.losses import Losses
-from mesh.extensions.connections.extension import AdaptersExtension
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.archive.drivers import Target
+from gossamer.mesh.extensions.archive.errors import RowRefused
+from gossamer.mesh.extensions.archive.interface import KINDS, Archive, ArchiveQuery, ArchiveRow
+from gossamer.mesh.extensions.archive.losses import Losses
+from gossamer.mesh.extensions.connections.extension import AdaptersExtension
 
 PUT_ROWS = 500  # rows in one call of the driver
 

@@ -9,19 +9,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from mesh.base.pinned_path import PinnedPath
-from mesh.base.urls.url import Url
-from mesh.extensions.archive.interface import Archive
-from mesh.extensions.connections.drivers import Drivers
+from gossamer.mesh.base.pinned_path import PinnedPath
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.archive.interface import Archive
+from gossamer.mesh.extensions.connections.drivers import Drivers
 
 BUILT_IN = {
-    "sqlite": "mesh.extensions.archive.sqlite:SqliteArchive",
-    "postgresql": "mesh.extensions.archive.postgresql:PostgresArchive[postgres]",
-    "mongodb": "mesh.extensions.archive.mongodb:MongoArchive[mongodb]",
-    "mongodb+srv": "mesh.extensions.archive.mongodb:MongoArchive[mongodb]",
-    "redis": "mesh.extensions.archive.redis:RedisArchive[redis]",
-    "redis+unix": "mesh.extensions.archive.redis:RedisArchive[redis]",
-    "unix": "mesh.extensions.archive.redis:RedisArchive[redis]",
+    "sqlite": "gossamer.mesh.extensions.archive.sqlite:SqliteArchive",
+    "postgresql": "gossamer.mesh.extensions.archive.postgresql:PostgresArchive[postgres]",
+    "mongodb": "gossamer.mesh.extensions.archive.mongodb:MongoArchive[mongodb]",
+    "mongodb+srv": "gossamer.mesh.extensions.archive.mongodb:MongoArchive[mongodb]",
+    "redis": "gossamer.mesh.extensions.archive.redis:RedisArchive[redis]",
+    "redis+unix": "gossamer.mesh.extensions.archive.redis:RedisArchive[redis]",
+    "unix": "gossamer.mesh.extensions.archive.redis:RedisArchive[redis]",
 }
 DRIVERS = Drivers[AbstractAsyncContextManager[Archive]]("archive", BUILT_IN)
 

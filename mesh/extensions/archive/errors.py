@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.adapter_errors import AdapterError
 
 __all__ = ["RowRefused"]
 

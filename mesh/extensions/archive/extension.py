@@ -7,19 +7,19 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.pinned_path import PinnedPath
-from mesh.core.extension import Context, Extension, StoredItem
-from mesh.core.handles import OWN_SPACES
-from mesh.core.metrics import EMPTY, Fill
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.archive.wire import FETCH, FILE, FIND, KNOWN, OFFER, OPERATIONS, STAYS, chunks
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.messaging.content.received import Request
+from gossamer.mesh.base.pinned_path import PinnedPath
+from gossamer.mesh.core.extension import Context, Extension, StoredItem
+from gossamer.mesh.core.handles import OWN_SPACES
+from gossamer.mesh.core.metrics import EMPTY, Fill
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.archive.wire import FETCH, FILE, FIND, KNOWN, OFFER, OPERATIONS, STAYS, chunks
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.extensions.archive.archiver import Archiver
-    from mesh.extensions.archive.drivers import Target
-    from mesh.extensions.archive.history import ArchiveList, FindRequest, Reply
+    from gossamer.mesh.extensions.archive.archiver import Archiver
+    from gossamer.mesh.extensions.archive.drivers import Target
+    from gossamer.mesh.extensions.archive.history import ArchiveList, FindRequest, Reply
 
 OFF = "off"
 
@@ -27,7 +27,7 @@ OFF = "off"
 class ArchiveExtension(Extension):
     """``Node`` describes the arguments of ``configure`` and ``history``."""
 
-    control = ("mesh.extensions.archive.control",)
+    control = ("gossamer.mesh.extensions.archive.control",)
 
     def __init__(self) -> None:
         self._wanted: bool | None = None  # None: if the node has a real disk
@@ -56,7 +56,7 @@ class ArchiveExtension(Extension):
         if isinstance(archive, bool | None) or archive == OFF:
             self._wanted = None if archive is None else archive is True
         else:
-            from mesh.extensions.archive.drivers import Target
+            from gossamer.mesh.extensions.archive.drivers import Target
 
             self._wanted, self._target = True, Target.of(archive)
         if (mirrors or calls) and self._wanted is False:
@@ -117,7 +117,7 @@ class ArchiveExtension(Extension):
         if self._is_on and (self._target or self._mirrors or self._calls):
             collector = self.archiver.collector
             if self._calls:
-                from mesh.extensions.archive.calls import Calls
+                from gossamer.mesh.extensions.archive.calls import Calls
 
                 calls = Calls(self.context, collector, with_bodies=self._calls == "bodies")
                 AgentsExtension.of(self.context.node).on_answered.append(calls.record)
@@ -126,13 +126,13 @@ class ArchiveExtension(Extension):
     def archiver(self) -> Archiver:
         """The node's archiver. Its archive must be enabled. Raises ``Closed``."""
         if self._archiver is None:
-            from mesh.extensions.archive.archiver import Archiver
+            from gossamer.mesh.extensions.archive.archiver import Archiver
 
             context = self.context
             target = self._pinned_target or self._target
             folder = None if self._folder is None else self._folder()
             if target is not None and context.is_simulated:
-                from mesh.extensions.archive.drivers import BUILT_IN
+                from gossamer.mesh.extensions.archive.drivers import BUILT_IN
 
                 target = None if target.url.scheme in BUILT_IN else target  # nothing may reach the real world
             self._archiver = Archiver(context, folder, target, self._mirrors)
@@ -140,7 +140,7 @@ class ArchiveExtension(Extension):
 
     async def history(self, **fields: Any) -> ArchiveList:
         """Query the archive. ``fields`` are those of ``ArchiveQuery``, and ``since``. Raises ``ValueError``."""
-        from mesh.extensions.archive.history import Search, checked_query
+        from gossamer.mesh.extensions.archive.history import Search, checked_query
 
         query = checked_query(self.context.now_ms(), **fields)
         return await Search(self.context, self._reply, self.archiver.shared_database if self._is_on else "").run(query)
@@ -190,15 +190,15 @@ class ArchiveExtension(Extension):
     # -- requests of members -----------------------------------------------------------------------------------------
 
     async def _reply(self, request: FindRequest, hidden: frozenset[str] = frozenset()) -> Reply:
-        from mesh.extensions.archive.history import Reply
+        from gossamer.mesh.extensions.archive.history import Reply
 
         return await self.archiver.answer(request, hidden) if self._is_on else Reply(has_archive=False)
 
     async def _on_find(self, request: Request[bytes]) -> AsyncIterator[bytes]:
         from msgspec import msgpack
 
-        from mesh.extensions.archive.history import FindRequest
-        from mesh.extensions.archive.visibility import hidden_from
+        from gossamer.mesh.extensions.archive.history import FindRequest
+        from gossamer.mesh.extensions.archive.visibility import hidden_from
 
         wanted = msgpack.decode(request.body, type=FindRequest)
         reply = await self._reply(wanted, hidden_from(self.context, request.sender))
@@ -227,6 +227,6 @@ class ArchiveExtension(Extension):
                 yield chunk
 
     async def _on_operations(self, request: Request[str]) -> int:
-        from mesh.extensions.archive.mirror import may_know, operations_of
+        from gossamer.mesh.extensions.archive.mirror import may_know, operations_of
 
         return operations_of(self.context, request.body) if may_know(self.context, request.sender, request.body) else 0

@@ -9,14 +9,14 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.errors import StorageFault
-from mesh.core.extension import Context
-from mesh.extensions.archive.database import Database
-from mesh.extensions.archive.drivers import keep_ms_of
-from mesh.extensions.archive.interface import Archive, ArchiveQuery, ArchiveRow, HasClock, Kind
-from mesh.extensions.archive.local import LocalArchive
-from mesh.extensions.archive.losses import Losses
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.archive.database import Database
+from gossamer.mesh.extensions.archive.drivers import keep_ms_of
+from gossamer.mesh.extensions.archive.interface import Archive, ArchiveQuery, ArchiveRow, HasClock, Kind
+from gossamer.mesh.extensions.archive.local import LocalArchive
+from gossamer.mesh.extensions.archive.losses import Losses
 
 BATCH_ITEMS = 200
 AGAIN_S = 1.0  # retry delay after a failure of the local archive

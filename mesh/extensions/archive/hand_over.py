@@ -14,15 +14,15 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.base import placement
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Peer
-from mesh.extensions.archive.collector import Collector
-from mesh.extensions.archive.items import HOLDER_BYTES, Item, encode, holders_of, row_of
-from mesh.extensions.archive.local import STATEMENT_IDS, LocalArchive
-from mesh.extensions.archive.visibility import hidden_from, namespace_of
-from mesh.extensions.archive.wire import FETCH, OFFER, STAYS, chunks, messages
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base import placement
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.extensions.archive.collector import Collector
+from gossamer.mesh.extensions.archive.items import HOLDER_BYTES, Item, encode, holders_of, row_of
+from gossamer.mesh.extensions.archive.local import STATEMENT_IDS, LocalArchive
+from gossamer.mesh.extensions.archive.visibility import hidden_from, namespace_of
+from gossamer.mesh.extensions.archive.wire import FETCH, OFFER, STAYS, chunks, messages
+from gossamer.transport.identity import NodeId
 
 COPIES = 2
 ASK_S = 3.0

@@ -13,15 +13,15 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.base.durations import seconds
-from mesh.base.errors import AnswerLost, MeshError
-from mesh.core.extension import UNKNOWN_MEMBERS, Context
-from mesh.extensions.archive.interface import TIME_MS_MAX, ArchiveQuery, ArchiveRow, valid_time
-from mesh.extensions.archive.items import encode
-from mesh.extensions.archive.visibility import Find, hidden_from, visible
-from mesh.extensions.archive.wire import FIND, KNOWN, messages
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.durations import seconds
+from gossamer.mesh.base.errors import AnswerLost, MeshError
+from gossamer.mesh.core.extension import UNKNOWN_MEMBERS, Context
+from gossamer.mesh.extensions.archive.interface import TIME_MS_MAX, ArchiveQuery, ArchiveRow, valid_time
+from gossamer.mesh.extensions.archive.items import encode
+from gossamer.mesh.extensions.archive.visibility import Find, hidden_from, visible
+from gossamer.mesh.extensions.archive.wire import FIND, KNOWN, messages
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.transport.identity import NodeId
 
 PAGE = 200  # rows that a member sends at once
 EVENTS_PAGE = 2000  # each page replays a journal, whose size is limited

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, Protocol, TypeAlias, runtime_checkab
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.extensions.archive.errors import RowRefused
+from gossamer.mesh.extensions.archive.errors import RowRefused
 
 Kind: TypeAlias = Literal["task", "event", "call", "key"]
 KINDS: tuple[Kind, ...] = ("task", "event", "call", "key")

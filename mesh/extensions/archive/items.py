@@ -11,8 +11,8 @@ from typing import Any, Literal
 import msgspec
 from msgspec import Struct
 
-from mesh.extensions.archive.interface import ArchiveRow, Time, valid_time
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.archive.interface import ArchiveRow, Time, valid_time
+from gossamer.mesh.extensions.tasks.journal.entries import (
     NOTHING,
     Ended,
     StepCompleted,
@@ -21,10 +21,10 @@ from mesh.extensions.tasks.journal.entries import (
     decode,
     stored_of,
 )
-from mesh.extensions.tasks.journal.head import Head, decode_head
-from mesh.extensions.tasks.journal.large_values import shown
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status, TaskEvent
+from gossamer.mesh.extensions.tasks.journal.head import Head, decode_head
+from gossamer.mesh.extensions.tasks.journal.large_values import shown
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status, TaskEvent
 
 HOLDER_BYTES = 8  # how much of a node's id ``Item.holders`` stores
 BIRTH_CHARS = 17  # at the beginning of a row id: 16 digits and a slash

@@ -13,13 +13,13 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import astuple
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
-from mesh.extensions.archive.items import BIRTH_CHARS, Item, events_of, row_of
-from mesh.extensions.archive.sqlite_file import connect, has_table, transaction
-from mesh.extensions.archive.wire import FILE
-from mesh.extensions.connections.worker import Worker
-from mesh.transport.runtime.process_forks import keep
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
+from gossamer.mesh.extensions.archive.items import BIRTH_CHARS, Item, events_of, row_of
+from gossamer.mesh.extensions.archive.sqlite_file import connect, has_table, transaction
+from gossamer.mesh.extensions.archive.wire import FILE
+from gossamer.mesh.extensions.connections.worker import Worker
+from gossamer.transport.runtime.process_forks import keep
 
 T = TypeVar("T")
 

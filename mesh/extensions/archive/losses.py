@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from math import inf
 
-from mesh.core.extension import Context
-from mesh.extensions.archive.events import ArchiveRowsLost
-from mesh.transport.base import Timer
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.archive.events import ArchiveRowsLost
+from gossamer.transport.base import Timer
 
 REPORT_EVERY_S = 10.0
 REASON_CHARS_MAX = 500

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Self
 
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
 
 
 class MemoryArchive:

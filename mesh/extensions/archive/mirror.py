@@ -15,19 +15,19 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from mesh.base.errors import AccessDenied, Closed, MeshError, SpaceDropped, SpaceNotReady
-from mesh.core.extension import Context
-from mesh.extensions.archive.database import PUT_ROWS, Database
-from mesh.extensions.archive.errors import RowRefused
-from mesh.extensions.archive.interface import Archive, ArchiveQuery, ArchiveRow, valid_time
-from mesh.extensions.archive.items import encode
-from mesh.extensions.archive.visibility import hidden_from
-from mesh.extensions.archive.wire import OPERATIONS
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import namespace_of_space
+from gossamer.mesh.base.errors import AccessDenied, Closed, MeshError, SpaceDropped, SpaceNotReady
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.archive.database import PUT_ROWS, Database
+from gossamer.mesh.extensions.archive.errors import RowRefused
+from gossamer.mesh.extensions.archive.interface import Archive, ArchiveQuery, ArchiveRow, valid_time
+from gossamer.mesh.extensions.archive.items import encode
+from gossamer.mesh.extensions.archive.visibility import hidden_from
+from gossamer.mesh.extensions.archive.wire import OPERATIONS
+from gossamer.mesh.trust.policy import namespace_of_space
+from gossamer.transport.identity import NodeId
 
 if TYPE_CHECKING:
-    from mesh.state.space import Space
+    from gossamer.mesh.state.space import Space
 
 WRITE_EVERY_S = 0.5
 COMPARE_EVERY_S = 600.0  # also without a change of members: the database may have been restored

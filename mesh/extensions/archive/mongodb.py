@@ -11,12 +11,12 @@ from bson import DatetimeMS, Decimal128, encode
 from pymongo import AsyncMongoClient, ReplaceOne
 from pymongo.errors import BulkWriteError, ConfigurationError, InvalidDocument, OperationFailure
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.archive.columns import TABLES, as_text, converted
-from mesh.extensions.archive.errors import RowRefused
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
-from mesh.extensions.archive.mongodb_url import MongoUrl
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.archive.columns import TABLES, as_text, converted
+from gossamer.mesh.extensions.archive.errors import RowRefused
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from gossamer.mesh.extensions.archive.mongodb_url import MongoUrl
 
 DOCUMENT_BYTES_MAX = (16 << 20) - 1024  # the server's limit, less the id
 MEASURED_BYTES = 1 << 20  # a row that is packed into fewer fits with the copy of its value

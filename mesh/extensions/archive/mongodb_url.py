@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 
-from mesh.base.urls.tls import check_readable
-from mesh.base.urls.url import Url, is_socket
-from mesh.extensions.archive.drivers import checked_prefix
-from mesh.transport.address import join_address
+from gossamer.mesh.base.urls.tls import check_readable
+from gossamer.mesh.base.urls.url import Url, is_socket
+from gossamer.mesh.extensions.archive.drivers import checked_prefix
+from gossamer.transport.address import join_address
 
 PORT = 27017
 SELECTION_MS = 5000  # for finding a server. It is below the supervisor's limit, so that the error has the cause

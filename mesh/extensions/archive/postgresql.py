@@ -9,14 +9,14 @@ from typing import Any, Self
 
 import asyncpg
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.archive.drivers import checked_prefix
-from mesh.extensions.archive.errors import RowRefused
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
-from mesh.extensions.archive.postgresql_url import OPTIONS, PostgresUrl
-from mesh.extensions.archive.sql import Statements, parameters
-from mesh.extensions.connections.supervisor import CHECK_SERVER, OPEN_S
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.archive.drivers import checked_prefix
+from gossamer.mesh.extensions.archive.errors import RowRefused
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from gossamer.mesh.extensions.archive.postgresql_url import OPTIONS, PostgresUrl
+from gossamer.mesh.extensions.archive.sql import Statements, parameters
+from gossamer.mesh.extensions.connections.supervisor import CHECK_SERVER, OPEN_S
 
 PRUNE_ROWS = 5000  # rows deleted in one transaction
 CREATION_LOCK = 0x676F7373616D6572  # "gossamer". Concurrent CREATE TABLE IF NOT EXISTS fail without a lock

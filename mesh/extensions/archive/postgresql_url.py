@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from mesh.base.urls.tls import check_readable, load_context
-from mesh.base.urls.url import Url, is_socket
+from gossamer.mesh.base.urls.tls import check_readable, load_context
+from gossamer.mesh.base.urls.url import Url, is_socket
 
 PORT = 5432
 POOLER_PORTS = (6432, 6543)  # ports of PgBouncer, and of Supabase's pooler for transactions

@@ -5,15 +5,15 @@ from __future__ import annotations
 import sqlite3
 from contextlib import aclosing, closing
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.archive import local
-from mesh.extensions.archive.drivers import DRIVERS
-from mesh.extensions.archive.history import ArchiveList, read_pages
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
-from mesh.extensions.archive.sqlite import path_of
-from mesh.extensions.archive.sqlite_file import connect, has_table
-from mesh.extensions.connections.supervisor import Supervisor
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.archive import local
+from gossamer.mesh.extensions.archive.drivers import DRIVERS
+from gossamer.mesh.extensions.archive.history import ArchiveList, read_pages
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
+from gossamer.mesh.extensions.archive.sqlite import path_of
+from gossamer.mesh.extensions.archive.sqlite_file import connect, has_table
+from gossamer.mesh.extensions.connections.supervisor import Supervisor
 
 
 async def read_archive(url: Url, query: ArchiveQuery) -> ArchiveList:

@@ -15,12 +15,12 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError, NoPermissionError, OutOfMemoryError, ReadOnlyError, ResponseError
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.archive.columns import TABLES
-from mesh.extensions.archive.drivers import checked_prefix
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
-from mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.archive.columns import TABLES
+from gossamer.mesh.extensions.archive.drivers import checked_prefix
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from gossamer.mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
 
 PAGE = 500  # rows that one script removes, or one command reads
 BY_TIME = "time/"

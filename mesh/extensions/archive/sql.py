@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.extensions.archive.columns import TABLES, as_json, as_text
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from gossamer.mesh.extensions.archive.columns import TABLES, as_json, as_text
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
 
 LAST_CHARACTER = "\U0010ffff"
 

@@ -8,15 +8,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.archive.drivers import checked_prefix
-from mesh.extensions.archive.errors import RowRefused
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
-from mesh.extensions.archive.sql import Statements, parameters
-from mesh.extensions.archive.sqlite_file import connect, has_table, transaction
-from mesh.extensions.connections.worker import Worker
-from mesh.transport.runtime.process_forks import keep
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.archive.drivers import checked_prefix
+from gossamer.mesh.extensions.archive.errors import RowRefused
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from gossamer.mesh.extensions.archive.sql import Statements, parameters
+from gossamer.mesh.extensions.archive.sqlite_file import connect, has_table, transaction
+from gossamer.mesh.extensions.connections.worker import Worker
+from gossamer.transport.runtime.process_forks import keep
 
 PRUNE_ROWS = 5000  # rows deleted in one transaction, for which other writers wait
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from mesh.transport.system.private_files import create_private, protect_sqlite_log
+from gossamer.transport.system.private_files import create_private, protect_sqlite_log
 
 BUSY_S = 10.0  # the longest wait for another writer
 PAGE_BYTES = 16 << 10  # each page of a commit costs two system calls

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import TypeAlias
 
-from mesh.core.extension import Context
-from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import namespace_of_space
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
+from gossamer.mesh.trust.policy import namespace_of_space
+from gossamer.transport.identity import NodeId
 
 Find: TypeAlias = Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]]
 

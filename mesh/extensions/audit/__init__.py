@@ -1,6 +1,6 @@
 """A node's tamper-evident audit log. ``chain`` defines its format, and ``witness`` how other members check it."""
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     commands=(CommandEntry("audit", "cli.commands:audit", "Access"),),

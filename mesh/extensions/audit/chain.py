@@ -14,7 +14,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.transport.identity import Identity, NodeId, Suite, verify
+from gossamer.transport.identity import Identity, NodeId, Suite, verify
 
 Fields: TypeAlias = dict[str, str | int]
 Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 46)]

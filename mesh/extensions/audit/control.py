@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from mesh.core.control_request import ControlRequest, ControlStream, Name, NotSo
-from mesh.core.node import CoreNode
-from mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.core.control_request import ControlRequest, ControlStream, Name, NotSo
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.audit.extension import AuditExtension
 
 PAGE = 256  # entries
 OFF = "this node keeps no audit log: start it with --audit, or with NodeConfig(audit=AuditConfig(enabled=True))"

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mesh.protocol.facts import Fact
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.transport.identity import NodeId
 
 __all__ = ["AuditLogAltered"]
 

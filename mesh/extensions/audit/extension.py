@@ -6,10 +6,10 @@ import asyncio
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from mesh.core.extension import Context, Extension
+from gossamer.mesh.core.extension import Context, Extension
 
 if TYPE_CHECKING:
-    from mesh.extensions.audit.log import AuditLog
+    from gossamer.mesh.extensions.audit.log import AuditLog
 
 LAST_SHARE_S = 2.0  # how long a node that stops tries to reach its witnesses
 
@@ -17,23 +17,23 @@ LAST_SHARE_S = 2.0  # how long a node that stops tries to reach its witnesses
 class AuditExtension(Extension):
     """Runs a node's audit log. While that is disabled, ``log`` is None, and nothing is observed or served."""
 
-    control = ("mesh.extensions.audit.control",)
+    control = ("gossamer.mesh.extensions.audit.control",)
     log: AuditLog | None = None
 
     def open(self, context: Context) -> None:
         super().open(context)
         enabled = context.config.audit.enabled
         if enabled or (enabled is None and context.rights.trust is not None):
-            from mesh.extensions.audit.log import AuditLog
-            from mesh.extensions.audit.recorder import Recorder
-            from mesh.extensions.audit.sharing import Sharing
+            from gossamer.mesh.extensions.audit.log import AuditLog
+            from gossamer.mesh.extensions.audit.recorder import Recorder
+            from gossamer.mesh.extensions.audit.sharing import Sharing
 
             log = AuditLog(context)
             self._recorder = Recorder(context, log)
             self.sharing = Sharing(context, log)
             self.log = log
         elif context.disk.table("audit").get(b"state") is not None:  # an earlier run has kept a log: mark the gap
-            from mesh.extensions.audit.log import AuditLog
+            from gossamer.mesh.extensions.audit.log import AuditLog
 
             with closing(AuditLog(context)) as log:
                 log.add("audit.disabled", {})

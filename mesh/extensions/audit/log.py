@@ -10,9 +10,9 @@ from itertools import islice
 
 import msgspec
 
-from mesh.core.extension import Context
-from mesh.extensions.audit.chain import BEGINNING, Fields, Head, encode, read_entry, sign_batch
-from mesh.transport.base import StorageFault, Timer
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.audit.chain import BEGINNING, Fields, Head, encode, read_entry, sign_batch
+from gossamer.transport.base import StorageFault, Timer
 
 TABLE = "audit"
 STATE = b"state"

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from mesh.base.dangers import Danger
-from mesh.core.extension import Context
-from mesh.extensions.audit.events import AuditLogAltered
-from mesh.extensions.audit.flood import FloodLimit
-from mesh.extensions.audit.log import AuditLog
-from mesh.protocol.facts import (
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.audit.events import AuditLogAltered
+from gossamer.mesh.extensions.audit.flood import FloodLimit
+from gossamer.mesh.extensions.audit.log import AuditLog
+from gossamer.mesh.protocol.facts import (
     Fact,
     LogForked,
     MemberDown,
@@ -18,10 +18,10 @@ from mesh.protocol.facts import (
     RightDenied,
     WritesRefused,
 )
-from mesh.transport.address import host_of
-from mesh.transport.identity import NodeId
-from mesh.trust import statements
-from mesh.trust.statements import Signed
+from gossamer.mesh.trust import statements
+from gossamer.mesh.trust.statements import Signed
+from gossamer.transport.address import host_of
+from gossamer.transport.identity import NodeId
 
 
 class Recorder:

@@ -11,18 +11,18 @@ from contextlib import suppress
 import msgspec
 from msgspec.msgpack import decode, encode
 
-from mesh.base.errors import Closed, MeshError, NoHandler
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context, Peer
-from mesh.extensions.audit.chain import Head, Number, read_entry
-from mesh.extensions.audit.events import AuditLogAltered
-from mesh.extensions.audit.log import AuditLog
-from mesh.extensions.audit.witness import DIGESTS_MAX, Proof, Witnessed, witness
-from mesh.messaging.content.received import Request
-from mesh.transport.backoff import Backoff
-from mesh.transport.base import StorageFault
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import Closed, MeshError, NoHandler
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.extensions.audit.chain import Head, Number, read_entry
+from gossamer.mesh.extensions.audit.events import AuditLogAltered
+from gossamer.mesh.extensions.audit.log import AuditLog
+from gossamer.mesh.extensions.audit.witness import DIGESTS_MAX, Proof, Witnessed, witness
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.base import StorageFault
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 WITNESS = "mesh/audit/witness"
 HEADS = "mesh/audit/heads"

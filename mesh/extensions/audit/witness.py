@@ -10,7 +10,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mesh.extensions.audit.chain import Head, Number, extend
+from gossamer.mesh.extensions.audit.chain import Head, Number, extend
 
 DIGESTS_MAX = 1024  # in one proof, which takes a few milliseconds to make
 EVIDENCE_MAX = 4  # the earliest are kept, so further rewriting does not remove them

@@ -1,6 +1,6 @@
 """Backups: the file, restoring from it, and collecting the data of all members."""
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("audit", "connections"),

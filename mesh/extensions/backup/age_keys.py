@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from mesh.base.errors import BackupError
+from gossamer.mesh.base.errors import BackupError
 
 IDENTITY_PREFIX = "AGE-SECRET-KEY-"
 IDENTITY = re.compile(IDENTITY_PREFIX + "1[0-9A-Z]{58}")

@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.root_errors import TryAgain
-from mesh.base.errors import AnswerLost, BackupError, MeshError, NoHandler
-from mesh.base.extensions import MANIFESTS
-from mesh.core.extension import UNREACHED, Context
-from mesh.extensions.backup.extension import ABSENT_REQUEST, REPORT_REQUEST, BackupExtension, Report
-from mesh.extensions.backup.file import (
+from gossamer.crdt.core.root_errors import TryAgain
+from gossamer.mesh.base.errors import AnswerLost, BackupError, MeshError, NoHandler
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.mesh.core.extension import UNREACHED, Context
+from gossamer.mesh.extensions.backup.extension import ABSENT_REQUEST, REPORT_REQUEST, BackupExtension, Report
+from gossamer.mesh.extensions.backup.file import (
     Backup,
     BackupMember,
     BackupWriter,
@@ -28,12 +28,12 @@ from mesh.extensions.backup.file import (
     log,
     now,
 )
-from mesh.extensions.backup.log_ranges import LogRanges
-from mesh.extensions.backup.positions import POSITIONS_MAX, Position, look_up
-from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST, LOGS_REQUEST, LOOK_UP_REQUEST
-from mesh.extensions.connections.worker import Worker
-from mesh.transport.identity import NodeId
-from mesh.trust.statements import is_own_space
+from gossamer.mesh.extensions.backup.log_ranges import LogRanges
+from gossamer.mesh.extensions.backup.positions import POSITIONS_MAX, Position, look_up
+from gossamer.mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST, LOGS_REQUEST, LOOK_UP_REQUEST
+from gossamer.mesh.extensions.connections.worker import Worker
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.identity import NodeId
 
 COPY_S = 3600.0  # timeout for a member to copy its directory
 BLOCK_S = 120.0  # timeout for its next block

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import IO, Any
 
-from mesh.base.errors import BackupError
-from mesh.extensions.backup.age_keys import load_pyrage
+from gossamer.mesh.base.errors import BackupError
+from gossamer.mesh.extensions.backup.age_keys import load_pyrage
 
 HEADERS = (b"age-encryption.org/", b"-----BEGIN AGE ENCRYPTED FILE-----")
 PIPE_BYTES = 1 << 20  # passed between the threads at once, so that they rarely switch

@@ -11,16 +11,16 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import BackupError, StorageFault
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context, Extension
-from mesh.core.scrub import ScrubExtension
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.backup.departures import Departures
-from mesh.extensions.backup.key_copies import KeyCopies, KeyCopy
-from mesh.extensions.backup.positions import Position, look_up
-from mesh.extensions.backup.rights import BACKUP_REQUEST, LOGS_REQUEST, LOOK_UP_REQUEST
-from mesh.messaging.content.received import Request
+from gossamer.mesh.base.errors import BackupError, StorageFault
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.scrub import ScrubExtension
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.backup.departures import Departures
+from gossamer.mesh.extensions.backup.key_copies import KeyCopies, KeyCopy
+from gossamer.mesh.extensions.backup.positions import Position, look_up
+from gossamer.mesh.extensions.backup.rights import BACKUP_REQUEST, LOGS_REQUEST, LOOK_UP_REQUEST
+from gossamer.mesh.messaging.content.received import Request
 
 ABSENT_REQUEST = "mesh/backup/absent"
 REPORT_REQUEST = "mesh/backup/report"
@@ -52,7 +52,7 @@ class BackupExtension(Extension):
     admin, which may read all namespaces anyway.
     """
 
-    control = ("mesh.extensions.backup.control",)
+    control = ("gossamer.mesh.extensions.backup.control",)
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -112,7 +112,7 @@ class BackupExtension(Extension):
 
     async def own_data(self, receiver: str) -> AsyncGenerator[Any, None]:
         """The name and size of each file, and then their blocks. Raises ``BackupError``, ``StorageFault``."""
-        from mesh.extensions.backup.source import read_directory
+        from gossamer.mesh.extensions.backup.source import read_directory
 
         if self._directory is None:
             raise BackupError("the node has no data directory on a real disk")

@@ -24,14 +24,14 @@ from typing import IO, TypeAlias, cast
 
 import msgspec
 
-from mesh.base.errors import BackupError
-from mesh.base.loggers import escaping_logger
-from mesh.base.version import own_version
-from mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_directory
-from mesh.extensions.backup.age_keys import parse_recipients, read_identities
-from mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter, is_encrypted
-from mesh.transport.system.files import rename_new, replace, sync_folder
-from mesh.transport.system.private_files import create_private, find_exposure
+from gossamer.mesh.base.errors import BackupError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_directory
+from gossamer.mesh.extensions.backup.age_keys import parse_recipients, read_identities
+from gossamer.mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter, is_encrypted
+from gossamer.transport.system.files import rename_new, replace, sync_folder
+from gossamer.transport.system.private_files import create_private, find_exposure
 
 FORMAT = 1
 MANIFEST = "manifest.json"

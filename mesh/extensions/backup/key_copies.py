@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.extensions.backup.rights import OTHERS
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.backup.rights import OTHERS
+from gossamer.transport.identity import NodeId
 
 TABLE = "key_copies"
 KEY = b"all"

@@ -10,10 +10,10 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from urllib.parse import unquote
 
-from mesh.base.errors import BackupError
-from mesh.core.directory_copy import DirectoryCopy, is_data_directory
-from mesh.core.directory_restore import require_empty, restoring
-from mesh.extensions.backup.file import (
+from gossamer.mesh.base.errors import BackupError
+from gossamer.mesh.core.directory_copy import DirectoryCopy, is_data_directory
+from gossamer.mesh.core.directory_restore import require_empty, restoring
+from gossamer.mesh.extensions.backup.file import (
     BLOCK_BYTES,
     SPARE_BYTES,
     Backup,
@@ -26,7 +26,7 @@ from mesh.extensions.backup.file import (
     now,
     read_backup,
 )
-from mesh.transport.system.private_files import create_private
+from gossamer.transport.system.private_files import create_private
 
 
 def create_backup(

@@ -15,7 +15,7 @@ from hashlib import blake2b
 from itertools import count
 from typing import NamedTuple
 
-from mesh.core.extension import Context, StoredItem
+from gossamer.mesh.core.extension import Context, StoredItem
 
 POSITIONS_MAX = 9000  # each has at most 28 bytes, so these fit into one note
 PUBLIC_MAX = 2000  # each of blobs, tasks and archived rows. The stop waits for the note: at most 5.3 s at 256 kbit/s

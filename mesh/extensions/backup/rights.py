@@ -1,6 +1,6 @@
 """The permission to back up other members, which is checked in a mesh by invitation."""
 
-from mesh.trust.policy import request_need
+from gossamer.mesh.trust.policy import request_need
 
 BACKUP_REQUEST = "mesh/backup"
 DEPARTURE_NOTE = "mesh/backup/departure"

@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from mesh.base.errors import BackupError
-from mesh.core.directory_copy import DirectoryCopy
-from mesh.extensions.backup.file import BLOCK_BYTES, SPARE_BYTES, explained
-from mesh.extensions.connections.worker import Worker
+from gossamer.mesh.base.errors import BackupError
+from gossamer.mesh.core.directory_copy import DirectoryCopy
+from gossamer.mesh.extensions.backup.file import BLOCK_BYTES, SPARE_BYTES, explained
+from gossamer.mesh.extensions.connections.worker import Worker
 
 ITEM_BYTES = 64 << 10  # several fit into the window of a stream
 

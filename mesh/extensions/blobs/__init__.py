@@ -4,7 +4,7 @@ A space is replicated on every member. A blob is stored only by its keepers: the
 the rendezvous hash of its id.
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("storage",),

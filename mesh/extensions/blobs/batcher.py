@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias
 
-from mesh.base.errors import MeshError, RequestTimeout
-from mesh.core.extension import Context
-from mesh.extensions.blobs.wire import Answer, KeeperRequest, decode_answers, encode
-from mesh.extensions.storage.batcher import Batcher, Queue
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.errors import MeshError, RequestTimeout
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.blobs.wire import Answer, KeeperRequest, decode_answers, encode
+from gossamer.mesh.extensions.storage.batcher import Batcher, Queue
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import resolve_if_pending
 
 PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (guess: a disk may be that slow)
 

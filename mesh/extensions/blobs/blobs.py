@@ -13,31 +13,31 @@ from functools import partial
 from itertools import count
 from typing import TypeAlias
 
-from mesh.base.callbacks import log
-from mesh.base.dangers import Danger
-from mesh.base.durations import seconds, to_seconds
-from mesh.base.errors import MeshError
-from mesh.base.waits import retry
-from mesh.core.extension import UNREACHED
-from mesh.core.node import CoreNode
-from mesh.extensions.blobs.batcher import PATIENCE_S
-from mesh.extensions.blobs.cache import BlobCache
-from mesh.extensions.blobs.chunks import Fingerprint, is_name
-from mesh.extensions.blobs.confirmation import Confirmation
-from mesh.extensions.blobs.download import Download
-from mesh.extensions.blobs.listing import list_all
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
-from mesh.extensions.blobs.lookup import Lookup, absent_writers, list_names, locate
-from mesh.extensions.blobs.names import DELETED, LIST
-from mesh.extensions.blobs.redundancy import Wanted
-from mesh.extensions.blobs.rights import WRITE_BLOBS
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
-from mesh.extensions.blobs.temporary import OutputFile
-from mesh.extensions.blobs.upload import Upload
-from mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, Header
-from mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable, UnknownBlob
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.durations import seconds, to_seconds
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.core.extension import UNREACHED
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.blobs.batcher import PATIENCE_S
+from gossamer.mesh.extensions.blobs.cache import BlobCache
+from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name
+from gossamer.mesh.extensions.blobs.confirmation import Confirmation
+from gossamer.mesh.extensions.blobs.download import Download
+from gossamer.mesh.extensions.blobs.listing import list_all
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
+from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, list_names, locate
+from gossamer.mesh.extensions.blobs.names import DELETED, LIST
+from gossamer.mesh.extensions.blobs.redundancy import Wanted
+from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
+from gossamer.mesh.extensions.blobs.temporary import OutputFile
+from gossamer.mesh.extensions.blobs.upload import Upload
+from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, Header
+from gossamer.mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable, UnknownBlob
+from gossamer.transport.identity import NodeId
 
 Data: TypeAlias = (
     "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"

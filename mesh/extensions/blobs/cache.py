@@ -18,11 +18,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from mesh.base.errors import Closed, StorageFault
-from mesh.core.extension import CACHE_STORE, Context
-from mesh.extensions.blobs.chunks import CHUNK_BYTES, Fingerprint, unpack
-from mesh.extensions.blobs.log import SLACK_MS, is_complete
-from mesh.extensions.blobs.record_store import RecordStore
+from gossamer.mesh.base.errors import Closed, StorageFault
+from gossamer.mesh.core.extension import CACHE_STORE, Context
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES, Fingerprint, unpack
+from gossamer.mesh.extensions.blobs.log import SLACK_MS, is_complete
+from gossamer.mesh.extensions.blobs.record_store import RecordStore
 
 ENTRY_BYTES = 512  # what a blob counts beside its data
 WRITES_MAX = 6  # parts in one commit, which has at most 1 MiB

@@ -6,7 +6,7 @@ import base64
 import zlib
 from hashlib import blake2b
 
-from mesh.transport.packing import PAYS, is_worth
+from gossamer.transport.packing import PAYS, is_worth
 
 CHUNK_BYTES = (160 << 10) - 64  # data per chunk; with its marker it is the largest entry
 SMALL_BYTES = 16 << 10  # data up to this size is compressed on the loop, and travels without flow control

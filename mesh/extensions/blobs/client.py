@@ -6,13 +6,13 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
 from contextlib import aclosing
 
-from mesh.control.client.connection import Connection
-from mesh.control.client.errors import MeshUnreachable
-from mesh.control.session import Kind, Lost
-from mesh.extensions.blobs.blobs import BlobRef, Blobs, Data, name_of
-from mesh.extensions.blobs.control import BlobConfirm, BlobDelete, BlobGet, BlobList, BlobUpload
-from mesh.extensions.blobs.sources import Bytes, File, evenly
-from mesh.transport.offload import offloaded
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.client.errors import MeshUnreachable
+from gossamer.mesh.control.session import Kind, Lost
+from gossamer.mesh.extensions.blobs.blobs import BlobRef, Blobs, Data, name_of
+from gossamer.mesh.extensions.blobs.control import BlobConfirm, BlobDelete, BlobGet, BlobList, BlobUpload
+from gossamer.mesh.extensions.blobs.sources import Bytes, File, evenly
+from gossamer.transport.offload import offloaded
 
 
 class RemoteBlobs(Blobs):

@@ -11,13 +11,13 @@ import asyncio
 from functools import partial
 from itertools import islice
 
-from mesh.base.errors import Closed, NotConfirmed
-from mesh.core.extension import UNREACHED
-from mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until
-from mesh.extensions.blobs.lookup import Lookup, list_names
-from mesh.extensions.blobs.redundancy import Wanted
-from mesh.extensions.blobs.shard import Shard
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import Closed, NotConfirmed
+from gossamer.mesh.core.extension import UNREACHED
+from gossamer.mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until
+from gossamer.mesh.extensions.blobs.lookup import Lookup, list_names
+from gossamer.mesh.extensions.blobs.redundancy import Wanted
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.transport.identity import NodeId
 
 ASKED_AT_ONCE = 256  # blobs; their headers take about 60 KiB
 POLL_S = 0.5

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import Meta
 
-from mesh.base.dangers import Danger
-from mesh.core.control_request import (
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.core.control_request import (
     ControlQuery,
     ControlRequest,
     ControlStream,
@@ -20,12 +20,12 @@ from mesh.core.control_request import (
     Name,
     NotSo,
 )
-from mesh.core.node import CoreNode
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.blobs.rights import WRITE_BLOBS
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
 
 if TYPE_CHECKING:
-    from mesh.extensions.blobs.blobs import Blobs
+    from gossamer.mesh.extensions.blobs.blobs import Blobs
 
 
 class BlobRequest(ControlRequest, frozen=True, kw_only=True):

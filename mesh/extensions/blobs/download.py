@@ -7,16 +7,16 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
-from mesh.base.errors import MeshError
-from mesh.extensions.blobs.batcher import Outcome
-from mesh.extensions.blobs.chunks import SMALL_BYTES, unpack
-from mesh.extensions.blobs.log import FIRST, chained
-from mesh.extensions.blobs.lookup import PAUSES_S, Lookup, locate
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.wire import Header, Line, Read
-from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.blobs.batcher import Outcome
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES, unpack
+from gossamer.mesh.extensions.blobs.log import FIRST, chained
+from gossamer.mesh.extensions.blobs.lookup import PAUSES_S, Lookup, locate
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.wire import Header, Line, Read
+from gossamer.mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import start_later
 
 AHEAD = 8  # parts to read ahead, each of at most 160 KiB
 

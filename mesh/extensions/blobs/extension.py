@@ -6,24 +6,24 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import Closed
-from mesh.core.extension import Context, Extension, StoredItem
-from mesh.core.metrics import EMPTY
-from mesh.core.scrub import ScrubExtension
-from mesh.extensions.blobs.names import ASK, DELETED, STORE
-from mesh.extensions.blobs.rights import WRITE_BLOBS
-from mesh.messaging.content.received import Request
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.core.extension import Context, Extension, StoredItem
+from gossamer.mesh.core.metrics import EMPTY
+from gossamer.mesh.core.scrub import ScrubExtension
+from gossamer.mesh.extensions.blobs.names import ASK, DELETED, STORE
+from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.extensions.blobs.blobs import Blobs
-    from mesh.extensions.blobs.cache import BlobCache
-    from mesh.extensions.blobs.shard import Shard
+    from gossamer.mesh.extensions.blobs.blobs import Blobs
+    from gossamer.mesh.extensions.blobs.cache import BlobCache
+    from gossamer.mesh.extensions.blobs.shard import Shard
 
 
 class BlobsExtension(Extension):
     """Creates the shard at first use, at the first request, or at the start if this node has stored blobs."""
 
-    control = ("mesh.extensions.blobs.control",)
+    control = ("gossamer.mesh.extensions.blobs.control",)
 
     def __init__(self) -> None:
         self._shard: Shard | None = None
@@ -53,8 +53,8 @@ class BlobsExtension(Extension):
     def shard(self) -> Shard:
         """This node's share of all blobs. Raises ``Closed``."""
         if self._shard is None:
-            from mesh.extensions.blobs.scrubber import Scrubber
-            from mesh.extensions.blobs.shard import Shard
+            from gossamer.mesh.extensions.blobs.scrubber import Scrubber
+            from gossamer.mesh.extensions.blobs.shard import Shard
 
             self._shard = Shard(
                 self.context,
@@ -68,7 +68,7 @@ class BlobsExtension(Extension):
     def blobs(self) -> Blobs:
         """Raises ``Closed``."""
         if self._blobs is None:
-            from mesh.extensions.blobs.blobs import Blobs
+            from gossamer.mesh.extensions.blobs.blobs import Blobs
 
             self._blobs = Blobs(self.context.node, self.shard, self.cache)
         return self._blobs
@@ -77,7 +77,7 @@ class BlobsExtension(Extension):
     def cache(self) -> BlobCache:
         """Raises ``Closed``."""
         if self._cache is None:
-            from mesh.extensions.blobs.cache import BlobCache
+            from gossamer.mesh.extensions.blobs.cache import BlobCache
 
             self._cache = BlobCache(self.context, lambda: self.shard.store)
         return self._cache
@@ -118,7 +118,7 @@ class BlobsExtension(Extension):
         return self._shard is None or not await self._shard.has_copies()
 
     async def _discard_deleted(self) -> list[str]:
-        from mesh.extensions.blobs.lookup import find_deletes, list_names
+        from gossamer.mesh.extensions.blobs.lookup import find_deletes, list_names
 
         cached = await self.cache.ids()
         if cached and (silent := await find_deletes(self.shard, cached)):
@@ -130,7 +130,7 @@ class BlobsExtension(Extension):
         shard = self._shard
         if shard is None:
             return
-        from mesh.extensions.blobs.log import is_complete, is_tombstone
+        from gossamer.mesh.extensions.blobs.log import is_complete, is_tombstone
 
         await shard.loaded.wait()
         async for header in shard.store.headers():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 EXPECTED_S = 10.0  # after the last page; then another member may send the copy, and its space is released
 EXPECTED_MAX = 100_000  # beyond it, some copies may be sent twice

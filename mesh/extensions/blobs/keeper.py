@@ -9,9 +9,9 @@ from copy import copy
 
 from msgspec.structs import replace
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.blobs.incoming import Incoming
-from mesh.extensions.blobs.log import (
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.blobs.incoming import Incoming
+from gossamer.mesh.extensions.blobs.log import (
     FIRST,
     SLACK_MS,
     TOMBSTONE_MS,
@@ -27,8 +27,8 @@ from mesh.extensions.blobs.log import (
     version,
     with_delete,
 )
-from mesh.extensions.blobs.record_store import HIGH_WATER, RecordStore, encoded_size
-from mesh.extensions.blobs.wire import (
+from gossamer.mesh.extensions.blobs.record_store import HIGH_WATER, RecordStore, encoded_size
+from gossamer.mesh.extensions.blobs.wire import (
     BEHIND,
     CLOSED,
     DIFFERS,
@@ -49,7 +49,7 @@ from mesh.extensions.blobs.wire import (
     Version,
     encode,
 )
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 PAGE_BYTES_MAX = 250 << 10  # size of headers and entries in one message, which has at most 256 KiB
 ABANDONED_S = 600.0  # an incomplete upload is kept this long

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import suppress
 
-from mesh.base.errors import MeshError, NoHandler
-from mesh.core.extension import Context
-from mesh.extensions.blobs.log import supersedes
-from mesh.extensions.blobs.wire import Header, decode_headers, encode
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError, NoHandler
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.blobs.log import supersedes
+from gossamer.mesh.extensions.blobs.wire import Header, decode_headers, encode
+from gossamer.transport.identity import NodeId
 
 LIST_S = 5.0  # how long a member may take to list what it keeps
 LIST_BYTES = 64 << 10  # size of headers in one page

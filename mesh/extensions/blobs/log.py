@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Any
 
-from mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Version
+from gossamer.mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Version
 
 BLOB = "blob"  # the kind of a blob's record
 FOREVER_MS = (1 << 53) - 1

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from mesh.core.extension import UNREACHED, Context
-from mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until, supersedes
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
-from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
-from mesh.transport.identity import NodeId
+from gossamer.mesh.core.extension import UNREACHED, Context
+from gossamer.mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until, supersedes
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
+from gossamer.mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
+from gossamer.transport.identity import NodeId
 
 PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no live keeper answers: its disk may be busy
 CHECKED_AT_ONCE = 200  # guess: few enough for the queue of one keeper

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from mesh.base import placement
-from mesh.base.callbacks import Callbacks
-from mesh.core.extension import Context, Peer
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base import placement
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.transport.identity import NodeId
 
 REMEMBERED_MAX = 10_000  # blobs whose keepers are cached, until a member joins or leaves
 UNSETTLED_S = 30.0  # how long copies may take to reach their keepers after members rejoined (guess)

@@ -16,14 +16,14 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, last_delete, tombstone
-from mesh.extensions.blobs.wire import Header, Line, Row, decode_line, decode_row, encode
-from mesh.extensions.storage.clock_steps import KeeperClock
-from mesh.extensions.storage.id_filter import IdFilter
-from mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
-from mesh.state.store import Store
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, last_delete, tombstone
+from gossamer.mesh.extensions.blobs.wire import Header, Line, Row, decode_line, decode_row, encode
+from gossamer.mesh.extensions.storage.clock_steps import KeeperClock
+from gossamer.mesh.extensions.storage.id_filter import IdFilter
+from gossamer.mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
+from gossamer.mesh.state.store import Store
+from gossamer.transport.bounded_dict import BoundedDict
 
 LINE_BYTES = 40  # at most, of an encoded entry without its body and the id of its owner
 LIST_MAX = 400  # closed records in one value: 64 KiB at most

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.base.errors import StorageFault
-from mesh.core.extension import Context
-from mesh.extensions.blobs.log import TOMBSTONE_MS, is_complete
-from mesh.extensions.blobs.placement import Placement
-from mesh.extensions.blobs.wire import Header, encode
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.blobs.log import TOMBSTONE_MS, is_complete
+from gossamer.mesh.extensions.blobs.placement import Placement
+from gossamer.mesh.extensions.blobs.wire import Header, encode
+from gossamer.transport.identity import NodeId
 
 LISTED_MAX = 10_000  # guess: the photos of a long trip. Beyond it, the oldest entries are dropped
 ADD_KEEPER = "add a member that has a data directory and no keeper=False, or put blobs with fewer `copies`"

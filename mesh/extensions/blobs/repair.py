@@ -19,13 +19,13 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from mesh.base.errors import HandlerFailed, MeshError, StorageFault
-from mesh.core.extension import Context
-from mesh.core.hand_over import Round, fate, hand_over
-from mesh.extensions.blobs.batcher import BlobBatcher
-from mesh.extensions.blobs.chunks import SMALL_BYTES
-from mesh.extensions.blobs.keeper import PAGE_BYTES_MAX, Keeper
-from mesh.extensions.blobs.log import (
+from gossamer.mesh.base.errors import HandlerFailed, MeshError, StorageFault
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.hand_over import Round, fate, hand_over
+from gossamer.mesh.extensions.blobs.batcher import BlobBatcher
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
+from gossamer.mesh.extensions.blobs.keeper import PAGE_BYTES_MAX, Keeper
+from gossamer.mesh.extensions.blobs.log import (
     FIRST,
     is_complete,
     is_deleted,
@@ -36,13 +36,13 @@ from mesh.extensions.blobs.log import (
     version,
     with_delete,
 )
-from mesh.extensions.blobs.placement import Placement
-from mesh.extensions.blobs.record_store import RecordStore
-from mesh.extensions.blobs.redundancy import Redundancy, Wanted
-from mesh.extensions.blobs.window import Windows
-from mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
-from mesh.transport.backoff import Backoff
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.blobs.placement import Placement
+from gossamer.mesh.extensions.blobs.record_store import RecordStore
+from gossamer.mesh.extensions.blobs.redundancy import Redundancy, Wanted
+from gossamer.mesh.extensions.blobs.window import Windows
+from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.identity import NodeId
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
 PUSHED_AT_ONCE = 32

@@ -8,15 +8,15 @@ import math
 from contextlib import suppress
 from itertools import count
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.base.waits import wait_for_event
-from mesh.extensions.blobs.chunks import Fingerprint, unpack
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
-from mesh.extensions.blobs.lookup import Lookup
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
-from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.extensions.blobs.chunks import Fingerprint, unpack
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
+from gossamer.mesh.extensions.blobs.lookup import Lookup
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.upkeep import Upkeep
 
 SCRUB_AFTER_S = 60.0  # delay from the node's start to the first scrub
 SCRUB_EVERY_S = 6 * 3600.0  # delay from the end of one scrub to the next

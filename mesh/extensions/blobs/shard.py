@@ -7,26 +7,26 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 
-from mesh.base.errors import Closed, MeshError, StorageFault
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.extensions.blobs.batcher import BlobBatcher
-from mesh.extensions.blobs.keeper import Keeper
-from mesh.extensions.blobs.listing import pages
-from mesh.extensions.blobs.log import is_complete
-from mesh.extensions.blobs.names import ASK, LIST, STORE
-from mesh.extensions.blobs.placement import Placement
-from mesh.extensions.blobs.record_store import RecordStore
-from mesh.extensions.blobs.redundancy import Redundancy
-from mesh.extensions.blobs.repair import Repair
-from mesh.extensions.blobs.rights import WRITE_BLOBS
-from mesh.extensions.blobs.window import READING, SENDING, Windows
-from mesh.extensions.blobs.wire import Answer, Header, KeeperRequest, Read, decode_requests
-from mesh.extensions.storage.batcher import encode_reply
-from mesh.extensions.storage.clock_steps import KeeperClock
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import Closed, MeshError, StorageFault
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.blobs.batcher import BlobBatcher
+from gossamer.mesh.extensions.blobs.keeper import Keeper
+from gossamer.mesh.extensions.blobs.listing import pages
+from gossamer.mesh.extensions.blobs.log import is_complete
+from gossamer.mesh.extensions.blobs.names import ASK, LIST, STORE
+from gossamer.mesh.extensions.blobs.placement import Placement
+from gossamer.mesh.extensions.blobs.record_store import RecordStore
+from gossamer.mesh.extensions.blobs.redundancy import Redundancy
+from gossamer.mesh.extensions.blobs.repair import Repair
+from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
+from gossamer.mesh.extensions.blobs.window import READING, SENDING, Windows
+from gossamer.mesh.extensions.blobs.wire import Answer, Header, KeeperRequest, Read, decode_requests
+from gossamer.mesh.extensions.storage.batcher import encode_reply
+from gossamer.mesh.extensions.storage.clock_steps import KeeperClock
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
 SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …

@@ -11,12 +11,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from mesh.extensions.blobs.batcher import Outcome
-from mesh.extensions.blobs.chunks import pack, unpack
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Read
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.blobs.batcher import Outcome
+from gossamer.mesh.extensions.blobs.chunks import pack, unpack
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Read
+from gossamer.transport.identity import NodeId
 
 
 async def put_small(

@@ -10,9 +10,9 @@ from functools import partial
 from inspect import isasyncgen, isgenerator
 from typing import Any, Protocol, TypeAlias
 
-from mesh.core import function_threads as threads
-from mesh.core.extension import Context
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
 
 STAGE = "mesh.staged"  # a store: data of an iterator, until its name is known
 Work: TypeAlias = Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]]  # runs a function off the loop

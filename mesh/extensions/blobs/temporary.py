@@ -9,8 +9,8 @@ from io import FileIO
 from itertools import count
 from pathlib import Path
 
-from mesh.transport.system.files import open_device, remove, replace, wait_until_writable
-from mesh.transport.system.private_files import copy_access, create_private_descriptor
+from gossamer.transport.system.files import open_device, remove, replace, wait_until_writable
+from gossamer.transport.system.private_files import copy_access, create_private_descriptor
 
 NAME_CHARS = 40  # how much of the target's name is used, so that the whole name fits 255 bytes
 TRIES = 1000

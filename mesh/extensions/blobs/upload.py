@@ -9,15 +9,15 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 
-from mesh.extensions.blobs.batcher import Outcome
-from mesh.extensions.blobs.chunks import SMALL_BYTES, Fingerprint, pack
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete, is_tombstone, with_delete
-from mesh.extensions.blobs.lookup import PAUSES_S, Lookup
-from mesh.extensions.blobs.repair import renewal
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.sources import Source
-from mesh.extensions.blobs.window import SENDING
-from mesh.extensions.blobs.wire import (
+from gossamer.mesh.extensions.blobs.batcher import Outcome
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES, Fingerprint, pack
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete, is_tombstone, with_delete
+from gossamer.mesh.extensions.blobs.lookup import PAUSES_S, Lookup
+from gossamer.mesh.extensions.blobs.repair import renewal
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.sources import Source
+from gossamer.mesh.extensions.blobs.window import SENDING
+from gossamer.mesh.extensions.blobs.wire import (
     BEHIND,
     COPIES,
     DONE,
@@ -30,8 +30,8 @@ from mesh.extensions.blobs.wire import (
     Extend,
     Header,
 )
-from mesh.extensions.storage.errors import BlobsFull, KeepersUnreachable
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.storage.errors import BlobsFull, KeepersUnreachable
+from gossamer.transport.identity import NodeId
 
 SHORT_TRIES = 3  # attempts after which fewer copies will do; repair makes the others
 POLL_S = 0.5  # another node is sending the same data: poll at this interval …

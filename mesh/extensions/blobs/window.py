@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from mesh.base.errors import MeshError
-from mesh.extensions.blobs.batcher import PATIENCE_S, Outcome
-from mesh.extensions.blobs.chunks import SMALL_BYTES
-from mesh.extensions.blobs.wire import KeeperRequest
-from mesh.extensions.storage.batcher import ANSWERED_S, CONGESTED_S
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending, start_later
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.blobs.batcher import PATIENCE_S, Outcome
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
+from gossamer.mesh.extensions.blobs.wire import KeeperRequest
+from gossamer.mesh.extensions.storage.batcher import ANSWERED_S, CONGESTED_S
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import resolve_if_pending, start_later
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

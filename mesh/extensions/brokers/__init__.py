@@ -1,6 +1,6 @@
 """Bridges: one-way routes between message brokers and the tasks, calls and topics of the mesh."""
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("connections", "storage", "records", "agents", "tasks", "gateway", "observe"),

@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from crdt.typed.schema_reader import ANY_KIND, PARAMETERS, Schema, is_binary, kinds_of, options_of
-from mesh.extensions.brokers.broker import Record
-from mesh.extensions.brokers.errors import Unusable
+from gossamer.crdt.typed.schema_reader import ANY_KIND, PARAMETERS, Schema, is_binary, kinds_of, options_of
+from gossamer.mesh.extensions.brokers.broker import Record
+from gossamer.mesh.extensions.brokers.errors import Unusable
 
 CONTENT_TYPE = "content-type"
 FIELDS = "gossamer-fields"  # a header: the body was made of fields. It lists those that are now Base64

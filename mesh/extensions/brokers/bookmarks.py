@@ -6,8 +6,8 @@ import logging
 from collections.abc import Iterator, MutableMapping
 from typing import Any, Self
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
 
 SPACE = "mesh.bookmarks"
 

@@ -9,8 +9,8 @@ from typing import Any, Self
 
 import msgspec
 
-from mesh.base.urls.url import Url
-from mesh.extensions.brokers.errors import RecordsRefused
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.brokers.errors import RecordsRefused
 
 __all__ = ["ERROR", "NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefused"]
 

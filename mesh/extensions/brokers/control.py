@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
-from mesh.core.control_request import ControlQuery, ControlRequest, NotSo
-from mesh.core.node import CoreNode
-from mesh.extensions.brokers.extension import DISMISS, BridgesExtension
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, NotSo
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.brokers.extension import DISMISS, BridgesExtension
 
 
 class Routes(ControlQuery, frozen=True, tag="routes"):

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.base.waits import wait_for_event, wait_until
-from mesh.extensions.brokers.broker import Record
-from mesh.extensions.brokers.ends import RETRIES
-from mesh.extensions.brokers.errors import Unusable, WorkerLost
-from mesh.extensions.brokers.flow import Flow
-from mesh.extensions.brokers.targets import Publication, Target
-from mesh.transport.backoff import Backoff
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.base.waits import wait_for_event, wait_until
+from gossamer.mesh.extensions.brokers.broker import Record
+from gossamer.mesh.extensions.brokers.ends import RETRIES
+from gossamer.mesh.extensions.brokers.errors import Unusable, WorkerLost
+from gossamer.mesh.extensions.brokers.flow import Flow
+from gossamer.mesh.extensions.brokers.targets import Publication, Target
+from gossamer.transport.backoff import Backoff
 
 WAIT_MIN_S = 0.05  # delay before a retry while the mesh is unavailable; doubled each time
 WAIT_MAX_S = 1.0

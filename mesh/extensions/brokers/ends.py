@@ -6,21 +6,21 @@ from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass, replace
 
-from mesh.base.urls.url import Url, is_url
-from mesh.extensions.agents.records import check_word
-from mesh.extensions.brokers.broker import Broker
-from mesh.extensions.brokers.via import digest
-from mesh.extensions.connections.drivers import Drivers
-from mesh.messaging.topics.pattern import Pattern
+from gossamer.mesh.base.urls.url import Url, is_url
+from gossamer.mesh.extensions.agents.records import check_word
+from gossamer.mesh.extensions.brokers.broker import Broker
+from gossamer.mesh.extensions.brokers.via import digest
+from gossamer.mesh.extensions.connections.drivers import Drivers
+from gossamer.mesh.messaging.topics.pattern import Pattern
 
 __all__ = ["register_broker"]
 
 DRIVERS = Drivers[Broker](
     "broker",
     {
-        "amqp": "mesh.extensions.brokers.rabbitmq:RabbitBroker[rabbitmq]",
-        "kafka": "mesh.extensions.brokers.kafka:KafkaBroker[kafka]",
-        "redis": "mesh.extensions.brokers.redis:create[redis]",
+        "amqp": "gossamer.mesh.extensions.brokers.rabbitmq:RabbitBroker[rabbitmq]",
+        "kafka": "gossamer.mesh.extensions.brokers.kafka:KafkaBroker[kafka]",
+        "redis": "gossamer.mesh.extensions.brokers.redis:create[redis]",
     },
 )
 PLACE_OPTIONS = ("stream", "channel", "queue", "exchange")  # they select the queue, stream or channel on a server

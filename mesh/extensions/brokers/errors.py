@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
 
-from crdt.core.root_errors import MeshError
-from mesh.base.adapter_errors import AdapterError
+from gossamer.crdt.core.root_errors import MeshError
+from gossamer.mesh.base.adapter_errors import AdapterError
 
 __all__ = ["RecordsRefused", "RouteStopped"]
 

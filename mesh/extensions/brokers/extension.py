@@ -7,17 +7,17 @@ import shlex
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from mesh.core.extension import Context, Extension
-from mesh.core.metrics import Labels
-from mesh.extensions.connections.extension import AdaptersExtension
-from mesh.messaging.content.spans import outside_spans
-from mesh.trust.policy import Need
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.metrics import Labels
+from gossamer.mesh.extensions.connections.extension import AdaptersExtension
+from gossamer.mesh.messaging.content.spans import outside_spans
+from gossamer.mesh.trust.policy import Need
 
 if TYPE_CHECKING:
-    from mesh.extensions.brokers.broker import Broker
-    from mesh.extensions.brokers.ends import MeshEnd
-    from mesh.extensions.brokers.route import Route
-    from mesh.extensions.brokers.table import RouteReport, RouteTable
+    from gossamer.mesh.extensions.brokers.broker import Broker
+    from gossamer.mesh.extensions.brokers.ends import MeshEnd
+    from gossamer.mesh.extensions.brokers.route import Route
+    from gossamer.mesh.extensions.brokers.table import RouteReport, RouteTable
 
 SPACE = "mesh.bridges"
 ROUTES_MAX = 64  # per node; each has its own connections
@@ -27,7 +27,7 @@ DISMISS = Need(None, "dismiss routes")
 class BridgesExtension(Extension):
     """Runs routes, and drains before the extensions that they deliver to. Routes do not restart with the node."""
 
-    control = ("mesh.extensions.brokers.control",)
+    control = ("gossamer.mesh.extensions.brokers.control",)
 
     def __init__(self) -> None:
         self._routes: dict[str, Route] = {}  # also those that have ended, until their place is needed
@@ -94,8 +94,8 @@ class BridgesExtension(Extension):
             self._repairs[context] = context.spawn(self._table(context).repair(), "table of routes")
 
     def add(self, source: str | Broker, target: str | Broker, rejected: str | Broker | None) -> Route:
-        from mesh.extensions.brokers.ends import Ends
-        from mesh.extensions.brokers.route import Route
+        from gossamer.mesh.extensions.brokers.ends import Ends
+        from gossamer.mesh.extensions.brokers.route import Route
 
         ends = Ends.parse(source, target, rejected)
         if (same := self._routes.get(str(ends))) is not None and same.is_running:
@@ -112,7 +112,7 @@ class BridgesExtension(Extension):
 
     def _table(self, context: Context) -> RouteTable:
         if context not in self._tables:
-            from mesh.extensions.brokers.table import RouteTable
+            from gossamer.mesh.extensions.brokers.table import RouteTable
 
             self._tables[context] = RouteTable(context, SPACE)
         return self._tables[context]

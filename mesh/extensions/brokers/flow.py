@@ -9,17 +9,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.core.extension import Context
-from mesh.extensions.brokers.bodies import as_bytes, fields_header
-from mesh.extensions.brokers.broker import ERROR, Broker, Record, RecordsRefused
-from mesh.extensions.brokers.ends import BrokerEnd, Ends
-from mesh.extensions.brokers.errors import BrokerFull, RouteStopped
-from mesh.extensions.brokers.events import RouteLost, RouteRejected, RouteResumed, RouteWaiting
-from mesh.extensions.brokers.table import RouteTable
-from mesh.extensions.connections.extension import AdaptersExtension
-from mesh.extensions.connections.supervisor import Supervisor
-from mesh.protocol.facts import Fact
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.brokers.bodies import as_bytes, fields_header
+from gossamer.mesh.extensions.brokers.broker import ERROR, Broker, Record, RecordsRefused
+from gossamer.mesh.extensions.brokers.ends import BrokerEnd, Ends
+from gossamer.mesh.extensions.brokers.errors import BrokerFull, RouteStopped
+from gossamer.mesh.extensions.brokers.events import RouteLost, RouteRejected, RouteResumed, RouteWaiting
+from gossamer.mesh.extensions.brokers.table import RouteTable
+from gossamer.mesh.extensions.connections.extension import AdaptersExtension
+from gossamer.mesh.extensions.connections.supervisor import Supervisor
+from gossamer.mesh.protocol.facts import Fact
 
 REASON_CHARS_MAX = 500
 REPORT_EVERY_S = 1.0  # at most one event of a kind in this time; the counts have all

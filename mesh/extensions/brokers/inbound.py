@@ -14,23 +14,23 @@ from math import inf
 from operator import attrgetter
 from typing import TypeVar
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.error_texts import summary
-from mesh.base.errors import MeshError
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.extensions.brokers.bookmarks import Bookmarks
-from mesh.extensions.brokers.broker import RECEIVE_S, Broker, Record
-from mesh.extensions.brokers.delivery import Delivery
-from mesh.extensions.brokers.ends import Ends
-from mesh.extensions.brokers.errors import Unusable
-from mesh.extensions.brokers.flow import Flow
-from mesh.extensions.brokers.read_ahead import ReadAhead
-from mesh.extensions.brokers.table import RouteTable
-from mesh.extensions.brokers.targets import TARGETS, Publication
-from mesh.extensions.brokers.via import digest
-from mesh.extensions.connections.supervisor import CALL_S, CHECK_SERVER
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.error_texts import summary
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.brokers.bookmarks import Bookmarks
+from gossamer.mesh.extensions.brokers.broker import RECEIVE_S, Broker, Record
+from gossamer.mesh.extensions.brokers.delivery import Delivery
+from gossamer.mesh.extensions.brokers.ends import Ends
+from gossamer.mesh.extensions.brokers.errors import Unusable
+from gossamer.mesh.extensions.brokers.flow import Flow
+from gossamer.mesh.extensions.brokers.read_ahead import ReadAhead
+from gossamer.mesh.extensions.brokers.table import RouteTable
+from gossamer.mesh.extensions.brokers.targets import TARGETS, Publication
+from gossamer.mesh.extensions.brokers.via import digest
+from gossamer.mesh.extensions.connections.supervisor import CALL_S, CHECK_SERVER
+from gossamer.transport.tasks import cancel_and_wait
 
 T = TypeVar("T")
 

@@ -13,11 +13,19 @@ from typing import Any, Self
 
 from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import ID, NO_HEADERS, Broker, Record, RecordsRefused, read_ahead_of, use_senders_id
-from mesh.extensions.connections.worker import Worker
-from mesh.transport.address import join_address
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.brokers.broker import (
+    ID,
+    NO_HEADERS,
+    Broker,
+    Record,
+    RecordsRefused,
+    read_ahead_of,
+    use_senders_id,
+)
+from gossamer.mesh.extensions.connections.worker import Worker
+from gossamer.transport.address import join_address
 
 POLL_S = 0.25  # duration of one call that blocks the thread; closing waits for it
 POLL_STEPS = 25  # so a commit waits 10 ms for the thread

@@ -9,9 +9,9 @@ from typing import Any, Self
 
 from msgspec.structs import replace
 
-from mesh.extensions.brokers import bodies
-from mesh.extensions.brokers.broker import NO_HEADERS, RECEIVE_S, Broker, Record, RecordsRefused
-from mesh.extensions.brokers.read_ahead import is_suspect, size_of
+from gossamer.mesh.extensions.brokers import bodies
+from gossamer.mesh.extensions.brokers.broker import NO_HEADERS, RECEIVE_S, Broker, Record, RecordsRefused
+from gossamer.mesh.extensions.brokers.read_ahead import is_suspect, size_of
 
 RECORDS_MAX = 100_000  # then a queue takes no more, and a channel drops its oldest
 BODY_BYTES_MAX = 1 << 20  # as Kafka's default

@@ -7,22 +7,22 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any, NamedTuple
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.call import Call
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import PROBLEM_CHARS_MAX
-from mesh.extensions.brokers import bodies, via
-from mesh.extensions.brokers.broker import Record
-from mesh.extensions.brokers.ends import Ends
-from mesh.extensions.brokers.errors import Unusable
-from mesh.extensions.brokers.flow import Flow, send
-from mesh.extensions.brokers.table import LOOK_S, SPREAD_S, RouteTable
-from mesh.extensions.gateway.base.external_functions import add_function
-from mesh.messaging.content.received import Request, handling
-from mesh.messaging.topics.subscription import Subscription, TopicMessage
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.call import Call
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.records import PROBLEM_CHARS_MAX
+from gossamer.mesh.extensions.brokers import bodies, via
+from gossamer.mesh.extensions.brokers.broker import Record
+from gossamer.mesh.extensions.brokers.ends import Ends
+from gossamer.mesh.extensions.brokers.errors import Unusable
+from gossamer.mesh.extensions.brokers.flow import Flow, send
+from gossamer.mesh.extensions.brokers.table import LOOK_S, SPREAD_S, RouteTable
+from gossamer.mesh.extensions.gateway.base.external_functions import add_function
+from gossamer.mesh.messaging.content.received import Request, handling
+from gossamer.mesh.messaging.topics.subscription import Subscription, TopicMessage
+from gossamer.transport.tasks import resolve_if_pending
 
 QUEUED_MAX = 256  # records that wait for the broker, and are sent together; further ones wait in their source
 SIGNED_S = 0.05  # what this node has just published reaches its own subscriptions within this time

@@ -19,20 +19,20 @@ import aio_pika
 import aiormq
 from pamqp.exceptions import AMQPInternalError
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of
-from mesh.extensions.brokers.errors import BrokerFull
-from mesh.extensions.brokers.rabbitmq_bookmarks import Cluster, StreamPosition
-from mesh.extensions.brokers.rabbitmq_consumer import (
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of
+from gossamer.mesh.extensions.brokers.errors import BrokerFull
+from gossamer.mesh.extensions.brokers.rabbitmq_bookmarks import Cluster, StreamPosition
+from gossamer.mesh.extensions.brokers.rabbitmq_consumer import (
     OFFSET,
     PROPERTIES,
     QueueConsumer,
     check_channel,
     consumer_cancelled,
 )
-from mesh.extensions.connections.supervisor import CALL_S, OPEN_S
-from mesh.transport.address import join_address
+from gossamer.mesh.extensions.connections.supervisor import CALL_S, OPEN_S
+from gossamer.transport.address import join_address
 
 NAME_BYTES_MAX = 255  # a short string of AMQP: names, routing keys and ids
 HEADER_NAME_BYTES_MAX = 128  # the client would truncate a longer one

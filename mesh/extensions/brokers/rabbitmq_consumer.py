@@ -8,11 +8,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.waits import wait_for_event
-from mesh.extensions.brokers.broker import RECEIVE_S, Record
-from mesh.extensions.brokers.rabbitmq_bookmarks import StreamPosition
-from mesh.extensions.brokers.read_ahead import is_suspect, size_of
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.extensions.brokers.broker import RECEIVE_S, Record
+from gossamer.mesh.extensions.brokers.rabbitmq_bookmarks import StreamPosition
+from gossamer.mesh.extensions.brokers.read_ahead import is_suspect, size_of
 
 PREFETCH_MAX = 65_535
 # Messages come one by one. While more arrive, they are returned together.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.extensions.brokers.broker import Record
+from gossamer.mesh.extensions.brokers.broker import Record
 
 USUAL_DELIVERIES = 2  # any restart of a route causes a second one
 

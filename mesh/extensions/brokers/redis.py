@@ -18,11 +18,11 @@ import msgspec
 from redis.asyncio.connection import Connection
 from redis.exceptions import RedisError, ResponseError
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.base.waits import wait_for_event
-from mesh.extensions.brokers import redis_scripts
-from mesh.extensions.brokers.broker import (
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.extensions.brokers import redis_scripts
+from gossamer.mesh.extensions.brokers.broker import (
     ERROR,
     ID,
     NO_HEADERS,
@@ -33,9 +33,9 @@ from mesh.extensions.brokers.broker import (
     read_ahead_of,
     use_senders_id,
 )
-from mesh.extensions.brokers.read_ahead import USUAL_DELIVERIES
-from mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
-from mesh.transport.tasks import cancel_and_wait, start_later
+from gossamer.mesh.extensions.brokers.read_ahead import USUAL_DELIVERIES
+from gossamer.mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
+from gossamer.transport.tasks import cancel_and_wait, start_later
 
 CLAIM_AFTER_S = 5.0  # then the entries of a silent consumer go to another one; a live one renews them every second
 CATCH_UP_S = 0.1  # interval between checks of the entries that an earlier consumer has left

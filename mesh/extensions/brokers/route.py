@@ -10,19 +10,19 @@ from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any, Self
 
-from mesh.base.durations import to_seconds
-from mesh.base.error_texts import summary
-from mesh.base.errors import AccessDenied
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.extensions.brokers.ends import Ends
-from mesh.extensions.brokers.errors import RouteStopped
-from mesh.extensions.brokers.events import RouteEnded
-from mesh.extensions.brokers.flow import Flow, RouteCounts
-from mesh.extensions.brokers.inbound import Inbound
-from mesh.extensions.brokers.outbound import FromCalls, FromTopics
-from mesh.extensions.brokers.table import CHECK_S, RouteTable
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.base.error_texts import summary
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.brokers.ends import Ends
+from gossamer.mesh.extensions.brokers.errors import RouteStopped
+from gossamer.mesh.extensions.brokers.events import RouteEnded
+from gossamer.mesh.extensions.brokers.flow import Flow, RouteCounts
+from gossamer.mesh.extensions.brokers.inbound import Inbound
+from gossamer.mesh.extensions.brokers.outbound import FromCalls, FromTopics
+from gossamer.mesh.extensions.brokers.table import CHECK_S, RouteTable
+from gossamer.transport.tasks import start_later
 
 log = logging.getLogger("gossamer.adapters")
 

@@ -13,10 +13,10 @@ from typing import Any, Literal
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Peer
-from mesh.extensions.brokers.errors import RouteStopped
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.extensions.brokers.errors import RouteStopped
+from gossamer.transport.identity import NodeId
 
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
 LOOK_S = 0.05  # polling interval for the table while another node hands a route over

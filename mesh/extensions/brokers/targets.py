@@ -8,27 +8,27 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
-from mesh.core.extension import Context
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import Capability
-from mesh.extensions.agents.spaces import SPACE
-from mesh.extensions.brokers import bodies, via
-from mesh.extensions.brokers.bodies import Shape
-from mesh.extensions.brokers.broker import Record
-from mesh.extensions.brokers.ends import Ends
-from mesh.extensions.brokers.errors import NotNow, Unusable, WorkerLost
-from mesh.extensions.brokers.events import RouteNotDurable
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.errors import KeyTaken
-from mesh.extensions.tasks.journal.submission import prepare
-from mesh.extensions.tasks.journal.wire import id_of
-from mesh.messaging.content.received import Encoded, Forwarded
-from mesh.messaging.content.spans import Parent
-from mesh.messaging.topics.pattern import Pattern, check_topic
-from mesh.transport.codec import encode_value
+from gossamer.mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.records import Capability
+from gossamer.mesh.extensions.agents.spaces import SPACE
+from gossamer.mesh.extensions.brokers import bodies, via
+from gossamer.mesh.extensions.brokers.bodies import Shape
+from gossamer.mesh.extensions.brokers.broker import Record
+from gossamer.mesh.extensions.brokers.ends import Ends
+from gossamer.mesh.extensions.brokers.errors import NotNow, Unusable, WorkerLost
+from gossamer.mesh.extensions.brokers.events import RouteNotDurable
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.errors import KeyTaken
+from gossamer.mesh.extensions.tasks.journal.submission import prepare
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.messaging.content.received import Encoded, Forwarded
+from gossamer.mesh.messaging.content.spans import Parent
+from gossamer.mesh.messaging.topics.pattern import Pattern, check_topic
+from gossamer.transport.codec import encode_value
 
 BODY_BYTES_MAX = 64 << 20  # far above what a call or a topic carries, in any encoding
 SHAPE_VALID_S = 0.5  # how long a schema from the directory is used

@@ -12,8 +12,8 @@ from __future__ import annotations
 from hashlib import blake2b
 from urllib.parse import quote, unquote
 
-from mesh.extensions.brokers.errors import Unusable
-from mesh.messaging.topics.pattern import ANY, Pattern
+from gossamer.mesh.extensions.brokers.errors import Unusable
+from gossamer.mesh.messaging.topics.pattern import ANY, Pattern
 
 VIA = "via"
 VIA_CHARS_MAX = 480  # within the 512 bytes that a node takes of metadata that it does not know

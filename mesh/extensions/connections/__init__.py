@@ -1,5 +1,5 @@
 """Code that the adapters for brokers, registries and archives share: driver lookup, and connection supervision."""
 
-from mesh.base.manifest import Manifest
+from gossamer.mesh.base.manifest import Manifest
 
 MANIFEST = Manifest()

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any, Generic, TypeVar
 
-from mesh.base.adapter_errors import InvalidUrl, MissingExtra
-from mesh.base.urls.url import Url
+from gossamer.mesh.base.adapter_errors import InvalidUrl, MissingExtra
+from gossamer.mesh.base.urls.url import Url
 
 T = TypeVar("T")
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mesh.base.escaping import escape
-from mesh.protocol.facts import Fact
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.transport.identity import NodeId
 
 __all__ = ["AdapterDown", "AdapterUp"]
 

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.core.extension import Context, Extension
-from mesh.core.metrics import Count, Labels, Series
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.metrics import Count, Labels, Series
 
 if TYPE_CHECKING:
-    from mesh.base.urls.url import Url
-    from mesh.extensions.connections.supervisor import Supervisor
+    from gossamer.mesh.base.urls.url import Url
+    from gossamer.mesh.extensions.connections.supervisor import Supervisor
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ class AdaptersExtension(Extension):
 
         ``create`` is usually ``Drivers.create``.
         """
-        from mesh.extensions.connections.supervisor import Supervisor
+        from gossamer.mesh.extensions.connections.supervisor import Supervisor
 
         if self.context.disk.is_copy:
             create = _refuse_copy

@@ -8,8 +8,8 @@ from typing import Any
 
 from redis.asyncio import Connection, UnixDomainSocketConnection
 
-from mesh.base.urls.tls import check_readable, load_context
-from mesh.base.urls.url import Url, is_socket
+from gossamer.mesh.base.urls.tls import check_readable, load_context
+from gossamer.mesh.base.urls.url import Url, is_socket
 
 PORT = 6379
 TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")

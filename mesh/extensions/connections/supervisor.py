@@ -10,13 +10,13 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from random import Random
 from typing import Any, Generic, Literal, TypeVar
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.errors import Closed
-from mesh.base.urls.url import Url
-from mesh.core.metrics import Count
-from mesh.extensions.connections.events import AdapterDown, AdapterUp
-from mesh.protocol.facts import Fact
-from mesh.transport.backoff import Backoff
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.core.metrics import Count
+from gossamer.mesh.extensions.connections.events import AdapterDown, AdapterUp
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.transport.backoff import Backoff
 
 T = TypeVar("T")
 R = TypeVar("R")

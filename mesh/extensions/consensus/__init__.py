@@ -1,6 +1,6 @@
 """Consensus: locks, leaders and linearizable keys. A node imports its parts when they are first used."""
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("records", "agents"),

@@ -6,12 +6,12 @@ import asyncio
 import math
 from collections.abc import Iterable
 
-from mesh.base.dangers import Danger
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.consensus.base.names import CHOICES, USED_STORE
-from mesh.extensions.consensus.base.rights import VOTE
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.base.names import CHOICES, USED_STORE
+from gossamer.mesh.extensions.consensus.base.rights import VOTE
+from gossamer.transport.identity import NodeId
 
 UNKNOWN = ""  # in place of a store: the member has not answered, or has not reached its etcd
 ASK_S = 2.0

@@ -13,8 +13,8 @@ from typing import TypeVar
 
 from msgspec import DecodeError, Struct, msgpack
 
-from mesh.core.extension import Context
-from mesh.extensions.consensus.base.names import CHOICES
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.base.names import CHOICES
 
 T = TypeVar("T")
 VOTERS = "voters"

@@ -8,18 +8,26 @@ from collections.abc import AsyncGenerator
 import msgspec
 from msgspec.structs import replace
 
-from mesh.base.loggers import escaping_logger
-from mesh.control.client.connection import Connection
-from mesh.control.link_session import LinkSession
-from mesh.control.session import Channel, Lost
-from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Changes, Outcome, Page, Range, Transaction
-from mesh.extensions.consensus.base.errors import Compacted, NoQuorum, no_quorum
-from mesh.extensions.consensus.control import ChangeLease, ReadKeys, WatchKeys, WriteKeys
-from mesh.extensions.consensus.recipes.lease import Service
-from mesh.transport.base import SECOND
-from mesh.transport.system import uptime_s
-from mesh.transport.system_env import SystemEnv
-from mesh.transport.upkeep import skipped_ns
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.link_session import LinkSession
+from gossamer.mesh.control.session import Channel, Lost
+from gossamer.mesh.extensions.consensus.base.backend import (
+    PAGE_ENTRIES_MAX,
+    Backend,
+    Changes,
+    Outcome,
+    Page,
+    Range,
+    Transaction,
+)
+from gossamer.mesh.extensions.consensus.base.errors import Compacted, NoQuorum, no_quorum
+from gossamer.mesh.extensions.consensus.control import ChangeLease, ReadKeys, WatchKeys, WriteKeys
+from gossamer.mesh.extensions.consensus.recipes.lease import Service
+from gossamer.transport.base import SECOND
+from gossamer.transport.system import uptime_s
+from gossamer.transport.system_env import SystemEnv
+from gossamer.transport.upkeep import skipped_ns
 
 RENEWAL_S = 2.0  # a lease cannot wait until a silent member counts as failed, so its renewal goes to another one
 

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
-from mesh.base.dangers import Danger
-from mesh.base.errors import ValueRefused
-from mesh.base.excerpts import PREVIEW_CHARS, excerpt
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Limit
-from mesh.core.node import CoreNode
-from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
-from mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.errors import ValueRefused
+from gossamer.mesh.base.excerpts import PREVIEW_CHARS, excerpt
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Limit
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.base.backend import Page, StoredKey
-    from mesh.extensions.consensus.member_backend import MemberBackend
+    from gossamer.mesh.extensions.consensus.base.backend import Page, StoredKey
+    from gossamer.mesh.extensions.consensus.member_backend import MemberBackend
 
 CALLERS_MAX = 5000  # holders and waiters that are read of all locks, and as many of all leaders
 
@@ -33,7 +33,7 @@ Revision = Annotated[int, Meta(ge=0)]
 
 
 def _backend(node: CoreNode) -> MemberBackend:
-    from mesh.extensions.consensus.coordination import CoordinationExtension
+    from gossamer.mesh.extensions.consensus.coordination import CoordinationExtension
 
     return CoordinationExtension.of(node).backend
 
@@ -75,7 +75,7 @@ class ReadKeys(ControlQuery, frozen=True, tag="consensus.read"):
     timeout: Positive
 
     async def answer(self, node: CoreNode) -> bytes:
-        from mesh.extensions.consensus.base.backend import Range
+        from gossamer.mesh.extensions.consensus.base.backend import Range
 
         page = await _backend(node).read(
             Range(self.start, self.end),
@@ -98,8 +98,8 @@ class WriteKeys(ControlRequest, frozen=True, tag="consensus.transact"):
     timeout: Positive
 
     async def answer(self, node: CoreNode) -> bytes:
-        from mesh.extensions.consensus.base.backend import Transaction
-        from mesh.extensions.consensus.base.errors import no_quorum
+        from gossamer.mesh.extensions.consensus.base.backend import Transaction
+        from gossamer.mesh.extensions.consensus.base.errors import no_quorum
 
         backend = _backend(node)
         if self.is_repeat and not backend.remembers_ids:
@@ -118,7 +118,7 @@ class WatchKeys(ControlQuery, ControlStream, frozen=True, tag="consensus.watch")
     timeout: Positive
 
     async def items(self, node: CoreNode) -> AsyncGenerator[bytes, None]:
-        from mesh.extensions.consensus.base.backend import Range
+        from gossamer.mesh.extensions.consensus.base.backend import Range
 
         async with aclosing(
             _backend(node).watch(Range(self.start, self.end), self.after, timeout=self.timeout)
@@ -179,9 +179,9 @@ class Locks(ControlQuery, frozen=True, tag="locks"):
 
 async def read_prefix(node: CoreNode, prefix: str, limit: int) -> Page:
     """Return the first entries with this prefix. A mesh without consensus has none. Raises ``NoQuorum``."""
-    from mesh.extensions.consensus.base.backend import TIMEOUT_S, Page, Range
-    from mesh.extensions.consensus.coordination import CoordinationExtension
-    from mesh.extensions.consensus.recipes.listing import read_all
+    from gossamer.mesh.extensions.consensus.base.backend import TIMEOUT_S, Page, Range
+    from gossamer.mesh.extensions.consensus.coordination import CoordinationExtension
+    from gossamer.mesh.extensions.consensus.recipes.listing import read_all
 
     consensus = ConsensusExtension.of(node)
     await consensus.context.catch_up()
@@ -199,7 +199,7 @@ def split_key(entry: StoredKey) -> tuple[str, str]:
 
 
 def value_of(entry: StoredKey) -> Any:
-    from mesh.extensions.consensus.recipes.values import decode_value
+    from gossamer.mesh.extensions.consensus.recipes.values import decode_value
 
     try:
         return decode_value("", entry.value)

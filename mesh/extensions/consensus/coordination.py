@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.core.extension import Extension
-from mesh.extensions.consensus.base.backend import Backend
-from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.extensions.consensus.member_backend import MemberBackend
-from mesh.extensions.consensus.recipes.lease import Service
-from mesh.transport.system import uptime_s
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.consensus.base.backend import Backend
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.member_backend import MemberBackend
+from gossamer.mesh.extensions.consensus.recipes.lease import Service
+from gossamer.transport.system import uptime_s
 
 
 class CoordinationExtension(Extension):

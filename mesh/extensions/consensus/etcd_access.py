@@ -11,18 +11,18 @@ import math
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from mesh.base.adapter_errors import InvalidUrl
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.consensus.agreement import ASK_S, UNKNOWN, Agreement, moving
-from mesh.extensions.consensus.base.backend import Compare, Get, Put, Range, Transaction
-from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, OutcomeUnknown
-from mesh.extensions.consensus.base.names import CHOICES
-from mesh.extensions.consensus.choices import VOTERS, Choices
-from mesh.extensions.consensus.etcd.backend import EtcdBackend
-from mesh.extensions.consensus.etcd.url import EtcdUrl
-from mesh.transport.address import is_loopback
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.adapter_errors import InvalidUrl
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.agreement import ASK_S, UNKNOWN, Agreement, moving
+from gossamer.mesh.extensions.consensus.base.backend import Compare, Get, Put, Range, Transaction
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, OutcomeUnknown
+from gossamer.mesh.extensions.consensus.base.names import CHOICES
+from gossamer.mesh.extensions.consensus.choices import VOTERS, Choices
+from gossamer.mesh.extensions.consensus.etcd.backend import EtcdBackend
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.transport.address import is_loopback
+from gossamer.transport.identity import NodeId
 
 ID_KEY = b".id"
 ASK_AGAIN_S = 2.0  # how long the answers of the voters count

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from mesh.base.dangers import Row
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Extension
-from mesh.core.metrics import EMPTY, Fill, Labels
-from mesh.extensions.consensus.agreement import UNKNOWN, Agreement, moving
-from mesh.extensions.consensus.base.names import CHOICES, SPACE
-from mesh.extensions.consensus.choices import VOTERS, Choices
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dangers import Row
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.metrics import EMPTY, Fill, Labels
+from gossamer.mesh.extensions.consensus.agreement import UNKNOWN, Agreement, moving
+from gossamer.mesh.extensions.consensus.base.names import CHOICES, SPACE
+from gossamer.mesh.extensions.consensus.choices import VOTERS, Choices
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.group.group import Group
-    from mesh.extensions.consensus.group.machine import StateMachine
-    from mesh.extensions.consensus.group.replica import Replica
-    from mesh.extensions.consensus.group.voters import Voters
+    from gossamer.mesh.extensions.consensus.group.group import Group
+    from gossamer.mesh.extensions.consensus.group.machine import StateMachine
+    from gossamer.mesh.extensions.consensus.group.replica import Replica
+    from gossamer.mesh.extensions.consensus.group.voters import Voters
 
 GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
     "has_leader": ("1 if this voter knows a leader.", lambda each: each.has_leader),
@@ -41,7 +41,7 @@ class ConsensusExtension(Extension):
         self._fault = ""  # the last reported reason why there is no group
 
     def _key_value_machine(self) -> StateMachine:
-        from mesh.extensions.consensus.embedded.machine import KeyValueMachine
+        from gossamer.mesh.extensions.consensus.embedded.machine import KeyValueMachine
 
         return KeyValueMachine(self.context.heartbeat_clock)
 
@@ -88,7 +88,7 @@ class ConsensusExtension(Extension):
         """The groups of voters, each with its members."""
         if self._group is None and self.context.node._held(SPACE) is None:
             return {}
-        from mesh.extensions.consensus.group.wire import node_of
+        from gossamer.mesh.extensions.consensus.group.wire import node_of
 
         directory = self.group.directory
         return {group: [*map(node_of, directory.roster(group).voters)] for group in directory.groups}
@@ -118,7 +118,7 @@ class ConsensusExtension(Extension):
     def group(self) -> Group:
         """Raises ``Closed``."""
         if self._group is None:
-            from mesh.extensions.consensus.group.group import Group
+            from gossamer.mesh.extensions.consensus.group.group import Group
 
             self._group = Group(
                 self.context,
@@ -138,7 +138,7 @@ class ConsensusExtension(Extension):
     def require_voters(self) -> None:
         """Raises ``ConsensusRefused`` if this node uses an etcd cluster."""
         if not self.uses_voters:
-            from mesh.extensions.consensus.base.errors import ConsensusRefused
+            from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused
 
             raise ConsensusRefused(
                 "this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`. "
@@ -180,7 +180,7 @@ class ConsensusExtension(Extension):
         try:
             return None if self._context is None else self.group
         except MeshError as error:
-            from mesh.extensions.consensus.group.events import VoterFailed
+            from gossamer.mesh.extensions.consensus.group.events import VoterFailed
 
             if self._fault != str(error):
                 self._fault = str(error)

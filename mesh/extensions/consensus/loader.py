@@ -5,26 +5,26 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from mesh.core.extension import Context, Extension
-from mesh.extensions.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE, USED_STORE
-from mesh.messaging.content.received import Request
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE, USED_STORE
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.core.node import CoreNode
-    from mesh.extensions.consensus.extension import ConsensusExtension
+    from gossamer.mesh.core.node import CoreNode
+    from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
 
 
 class ConsensusLoader(Extension):
     """Passes on what other members ask of ``ConsensusExtension``, and starts a voter that has a log."""
 
-    _loads = "mesh.extensions.consensus.extension"
-    control = ("mesh.extensions.consensus.voter_requests", "mesh.extensions.consensus.control")
+    _loads = "gossamer.mesh.extensions.consensus.extension"
+    control = ("gossamer.mesh.extensions.consensus.voter_requests", "gossamer.mesh.extensions.consensus.control")
     is_idle = True
     _node: CoreNode
 
     @cached_property
     def consensus(self) -> ConsensusExtension:
-        from mesh.extensions.consensus.extension import ConsensusExtension
+        from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
 
         return ConsensusExtension.of(self._node)
 
@@ -45,7 +45,7 @@ class ConsensusLoader(Extension):
 
     def _etcd_setting(self) -> dict[str, str]:
         """Only a URL with credentials. Without one the other node inherits the address, and so follows a move."""
-        from mesh.extensions.consensus.etcd.url import EtcdUrl
+        from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
 
         if self.consensus.url is None:
             return {}

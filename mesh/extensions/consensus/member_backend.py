@@ -8,12 +8,12 @@ from contextlib import ExitStack, aclosing, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from mesh.base.dangers import Danger, broken_lock
-from mesh.base.errors import Closed, MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.extensions.consensus.agreement import moving
-from mesh.extensions.consensus.base.backend import (
+from gossamer.mesh.base.dangers import Danger, broken_lock
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.agreement import moving
+from gossamer.mesh.extensions.consensus.base.backend import (
     PAGE_ENTRIES_MAX,
     TIMEOUT_S,
     Backend,
@@ -23,17 +23,17 @@ from mesh.extensions.consensus.base.backend import (
     Range,
     Transaction,
 )
-from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum
-from mesh.extensions.consensus.base.names import CHOICES
-from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
-from mesh.extensions.consensus.choices import VOTERS, Choices
-from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.extensions.consensus.recipes.values import decode_value
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum
+from gossamer.mesh.extensions.consensus.base.names import CHOICES
+from gossamer.mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
+from gossamer.mesh.extensions.consensus.choices import VOTERS, Choices
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.recipes.values import decode_value
+from gossamer.transport.upkeep import Upkeep
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.etcd.backend import EtcdBackend
-    from mesh.extensions.consensus.etcd_access import InheritedEtcd, OwnEtcd
+    from gossamer.mesh.extensions.consensus.etcd.backend import EtcdBackend
+    from gossamer.mesh.extensions.consensus.etcd_access import InheritedEtcd, OwnEtcd
 
 T = TypeVar("T")
 RECORD_AGAIN_S = 0.25  # doubles after each attempt
@@ -62,7 +62,7 @@ class MemberBackend(Backend):
 
     @cached_property
     def _voters(self) -> Backend:
-        from mesh.extensions.consensus.embedded.backend import EmbeddedBackend
+        from gossamer.mesh.extensions.consensus.embedded.backend import EmbeddedBackend
 
         return EmbeddedBackend(self._consensus.group)
 
@@ -78,7 +78,7 @@ class MemberBackend(Backend):
         if context.rights.guard is not None:
             context.rights.guard.require_member("use locks or keys")
         if self._access is None:
-            from mesh.extensions.consensus.etcd_access import InheritedEtcd, OwnEtcd
+            from gossamer.mesh.extensions.consensus.etcd_access import InheritedEtcd, OwnEtcd
 
             url = self._consensus.url
             self._access = (
@@ -96,7 +96,7 @@ class MemberBackend(Backend):
         return await self._etcd_access().backend_for(stores, timeout)
 
     async def _check_id(self) -> str:
-        from mesh.extensions.consensus.etcd_access import OwnEtcd
+        from gossamer.mesh.extensions.consensus.etcd_access import OwnEtcd
 
         access = self._etcd_access()
         assert isinstance(access, OwnEtcd)
@@ -190,7 +190,7 @@ class MemberBackend(Backend):
 
     def danger_of_move(self, target: str) -> Danger:
         """Describe the risks of a move to ``target``, "etcd" or "voters". Raises ``ConsensusRefused``."""
-        from mesh.extensions.consensus.etcd.url import EtcdUrl
+        from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
 
         if target != VOTERS:
             if self._consensus.url is None:
@@ -201,7 +201,7 @@ class MemberBackend(Backend):
 
     async def move(self, target: str, timeout: float) -> None:
         """Make the voters, or this node's etcd, the store of the mesh."""
-        from mesh.extensions.consensus.etcd_access import OwnEtcd
+        from gossamer.mesh.extensions.consensus.etcd_access import OwnEtcd
 
         self._context.rights.require(VOTE)
         await self._context.catch_up(CHOICES)
@@ -216,7 +216,7 @@ class MemberBackend(Backend):
 
     async def etcd_status(self, timeout: float) -> dict[str, Any]:
         """Like ``EtcdBackend.status``. There are no endpoints if this node may not use them."""
-        from mesh.extensions.consensus.etcd_access import OwnEtcd
+        from gossamer.mesh.extensions.consensus.etcd_access import OwnEtcd
 
         try:
             backend = await self._etcd(timeout)

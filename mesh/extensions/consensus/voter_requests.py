@@ -8,18 +8,18 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from mesh.base.dangers import Danger
-from mesh.core.control_request import ControlQuery, ControlRequest, DangerousRequest, Name, Seconds
-from mesh.core.node import CoreNode
-from mesh.extensions.consensus.base.rights import VOTE
-from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.trust.policy import Need
-from mesh.trust.statements import Role
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, DangerousRequest, Name, Seconds
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.consensus.base.rights import VOTE
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.trust.policy import Need
+from gossamer.mesh.trust.statements import Role
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.group.directory import Directory
-    from mesh.extensions.consensus.group.status import Voter
-    from mesh.extensions.consensus.group.voters import Voters
+    from gossamer.mesh.extensions.consensus.group.directory import Directory
+    from gossamer.mesh.extensions.consensus.group.status import Voter
+    from gossamer.mesh.extensions.consensus.group.voters import Voters
 
 
 def _row(voter: Voter) -> dict[str, Any]:
@@ -57,7 +57,7 @@ class BootstrapVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.
     force: bool = False
 
     async def danger(self, node: CoreNode) -> Danger:
-        from mesh.extensions.consensus.group import dangers
+        from gossamer.mesh.extensions.consensus.group import dangers
 
         return dangers.bootstrap(_directory(node), self.names, self.force)
 
@@ -69,7 +69,7 @@ class AddVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.add"):
     name: Name
 
     async def danger(self, node: CoreNode) -> Danger:
-        from mesh.extensions.consensus.group import dangers
+        from gossamer.mesh.extensions.consensus.group import dangers
 
         return dangers.addition(self.name)
 
@@ -81,7 +81,7 @@ class RemoveVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.remo
     name: Name
 
     async def danger(self, node: CoreNode) -> Danger:
-        from mesh.extensions.consensus.group import dangers
+        from gossamer.mesh.extensions.consensus.group import dangers
 
         return dangers.removal(_directory(node), self.name)
 
@@ -94,7 +94,7 @@ class ReplaceVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.rep
     new: Name
 
     async def danger(self, node: CoreNode) -> Danger:
-        from mesh.extensions.consensus.group import dangers
+        from gossamer.mesh.extensions.consensus.group import dangers
 
         return dangers.replacement(self.old, self.new)
 
@@ -106,7 +106,7 @@ class ChooseVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.cho
     group: Name
 
     async def danger(self, node: CoreNode) -> Danger:
-        from mesh.extensions.consensus.group import dangers
+        from gossamer.mesh.extensions.consensus.group import dangers
 
         return dangers.choice(_directory(node), _directory(node).group_named(self.group))
 
@@ -118,7 +118,7 @@ class RecoverVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.re
     force: bool = False
 
     async def danger(self, node: CoreNode) -> Danger:
-        from mesh.extensions.consensus.group import dangers
+        from gossamer.mesh.extensions.consensus.group import dangers
 
         return dangers.recovery(self.force)
 

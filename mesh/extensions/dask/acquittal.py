@@ -9,7 +9,7 @@ from typing import Any
 
 from distributed import Scheduler, SchedulerPlugin
 
-from mesh.extensions.dask.workers import CRASH_TOPIC
+from gossamer.mesh.extensions.dask.workers import CRASH_TOPIC
 
 
 class Acquittal(SchedulerPlugin):

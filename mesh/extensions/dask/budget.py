@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
-from mesh.base.sizes import show_size
+from gossamer.mesh.base.sizes import show_size
 
 WORKER_BYTES_MIN = 100_000_000  # an idle worker has about 60 MB, and Dask pauses one at 80% of its limit
 

@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from mesh.extensions.dask.protocol import Credentials
+from gossamer.mesh.extensions.dask.protocol import Credentials
 
 
 def new_credentials() -> Credentials:

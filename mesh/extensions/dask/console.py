@@ -7,8 +7,8 @@ both lead to the cell that has created it.
 import sys
 from contextvars import copy_context
 
-from mesh.base.escaping import escape, escape_lines
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.escaping import escape, escape_lines
+from gossamer.mesh.base.loggers import escaping_logger
 
 log = escaping_logger("gossamer.dask")
 

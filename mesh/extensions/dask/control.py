@@ -7,17 +7,17 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import AnswerLost, MeshError, NoHandler, NotReached, RequestTimeout
-from mesh.core.control_request import ControlQuery, Name
-from mesh.core.extension import Context
-from mesh.core.membership import Member
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.dask import protocol
-from mesh.extensions.dask.extension import DaskExtension
-from mesh.extensions.dask.labels import label_of, own_hosts
-from mesh.extensions.dask.network import ipv4_hosts
-from mesh.extensions.dask.protocol import Description
+from gossamer.mesh.base.errors import AnswerLost, MeshError, NoHandler, NotReached, RequestTimeout
+from gossamer.mesh.core.control_request import ControlQuery, Name
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.dask import protocol
+from gossamer.mesh.extensions.dask.extension import DaskExtension
+from gossamer.mesh.extensions.dask.labels import label_of, own_hosts
+from gossamer.mesh.extensions.dask.network import ipv4_hosts
+from gossamer.mesh.extensions.dask.protocol import Description
 
 
 class DaskMachines(ControlQuery, frozen=True, tag="dask-machines"):

@@ -7,8 +7,8 @@ the address returns, and the connections continue.
 import asyncio
 from typing import NamedTuple, Protocol
 
-from mesh.core.extension import Context
-from mesh.extensions.dask import network
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.dask import network
 
 
 class Place(NamedTuple):

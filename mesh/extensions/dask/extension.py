@@ -1,10 +1,10 @@
 """The part of Dask's support that every node has: its budget, and the request of ``gossamer dask``."""
 
-from mesh.core.extension import Extension
-from mesh.extensions.dask.budget import DEFAULTS, Budget
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.dask.budget import DEFAULTS, Budget
 
 
 class DaskExtension(Extension):
-    control = ("mesh.extensions.dask.control",)
+    control = ("gossamer.mesh.extensions.dask.control",)
     is_idle = True
     budget: Budget = DEFAULTS  # it applies if the node runs ``gossamer.dask``

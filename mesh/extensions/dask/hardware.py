@@ -4,8 +4,8 @@ import asyncio
 import sys
 from subprocess import DEVNULL, PIPE
 
-from mesh.extensions.dask.budget import Hardware
-from mesh.transport.system.processes import ProcessTree
+from gossamer.mesh.extensions.dask.budget import Hardware
+from gossamer.transport.system.processes import ProcessTree
 
 MEASURE_S = 60.0
 PROGRAM = "import dask.system, distributed.system; print(dask.system.CPU_COUNT, distributed.system.MEMORY_LIMIT)"

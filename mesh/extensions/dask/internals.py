@@ -8,8 +8,8 @@ import inspect
 from dataclasses import fields, is_dataclass
 from pkgutil import resolve_name
 
-from mesh.base.version import own_version
-from mesh.extensions.dask.protocol import dask_version
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.extensions.dask.protocol import dask_version
 
 # The internal names of Dask that gossamer uses, each with the parameters or fields that it relies on.
 USED: dict[str, tuple[str, ...]] = {

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from mesh.core.membership import Member
-from mesh.extensions.dask.network import LOOPBACK, ipv4_hosts
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.extensions.dask.network import LOOPBACK, ipv4_hosts
 
 
 def own_hosts(machine: Member, machines: Iterable[Member]) -> list[str]:

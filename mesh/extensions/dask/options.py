@@ -8,9 +8,9 @@ from numbers import Integral, Real
 
 from dask.utils import parse_bytes
 
-from mesh.base.sizes import show_size
-from mesh.extensions.dask.budget import WORKER_BYTES_MIN, WorkerSize
-from mesh.node import Node
+from gossamer.mesh.base.sizes import show_size
+from gossamer.mesh.extensions.dask.budget import WORKER_BYTES_MIN, WorkerSize
+from gossamer.mesh.node import Node
 
 _FORMS = 'memory_limit must be a size such as "8GiB", a fraction of a machine\'s memory, "auto" or None'
 

@@ -7,11 +7,11 @@ dies, which give the reason.
 import asyncio
 from contextlib import suppress
 
-from mesh.base.errors import MeshError, NotReached
-from mesh.base.waits import retry, wait_until
-from mesh.core.extension import Context
-from mesh.extensions.dask.protocol import OUTPUT
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError, NotReached
+from gossamer.mesh.base.waits import retry, wait_until
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.dask.protocol import OUTPUT
+from gossamer.transport.identity import NodeId
 
 READ_BYTES = 64 << 10  # a longer line is split
 PATIENCE_S = 60.0  # after this time without the caller, output is dropped, since a full pipe blocks the workers

@@ -15,8 +15,8 @@ from importlib.metadata import PackageNotFoundError, version
 
 from msgspec import Struct
 
-from mesh.core.extension import Context
-from mesh.extensions.dask.budget import WorkerSize
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.dask.budget import WorkerSize
 
 AGENT_TYPE = "gossamer.dask"
 

@@ -13,8 +13,8 @@ from typing import Any
 from distributed import Scheduler, SchedulerPlugin
 from distributed.comm import get_address_host_port
 
-from mesh.extensions.dask import network
-from mesh.extensions.dask.workers import PROBE_HANDLER, SLOW_TRANSFER_TOPIC
+from gossamer.mesh.extensions.dask import network
+from gossamer.mesh.extensions.dask.workers import PROBE_HANDLER, SLOW_TRANSFER_TOPIC
 
 ANSWER_S = 10.0  # for a worker's probe
 

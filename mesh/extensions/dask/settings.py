@@ -6,7 +6,7 @@ from typing import Any
 
 import dask.config
 
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.loggers import escaping_logger
 
 log = escaping_logger("gossamer.dask")
 

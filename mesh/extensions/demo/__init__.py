@@ -1,6 +1,6 @@
 """``gossamer demo``: real nodes on this machine, under faults."""
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("agents", "tasks", "observe"),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh import Agent, TaskContext
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
 
 agent = Agent("counter")
 

@@ -12,18 +12,18 @@ from typing import Any
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.base.waits import wait_for_event
-from mesh.cli.input.group import Command
-from mesh.cli.output.printer import Output, complain
-from mesh.cli.process.stopping import handle_signals
-from mesh.control.errors import ControlError
-from mesh.extensions.demo import web as demo_web
-from mesh.extensions.demo.failover import failover
-from mesh.extensions.demo.nodes import Cluster, NodeProcess, eventually
-from mesh.extensions.observe.cli.web import ADDRESS
-from mesh.transport.system.paths import relative
-from mesh.transport.system.processes import KILLED
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.process.stopping import handle_signals
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.demo import web as demo_web
+from gossamer.mesh.extensions.demo.failover import failover
+from gossamer.mesh.extensions.demo.nodes import Cluster, NodeProcess, eventually
+from gossamer.mesh.extensions.observe.cli.web import ADDRESS
+from gossamer.transport.system.paths import relative
+from gossamer.transport.system.processes import KILLED
 
 WAIT_S = 60.0  # time limit of a condition: it usually takes under a second, but 7 s on a busy machine
 WRITES_BEFORE_KILL = 60  # acknowledged increments before the process is killed

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
-from mesh.control.errors import ControlError
-from mesh.extensions.demo import agent as demo_agent
-from mesh.extensions.demo.nodes import Cluster, NodeProcess, eventually
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.demo import agent as demo_agent
+from gossamer.mesh.extensions.demo.nodes import Cluster, NodeProcess, eventually
 
 WAIT_S = 60.0
 STEPS = 20

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Literal
 
-from mesh import Agent, TaskContext
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
 
 agent = Agent("newsroom")
 chance = Random()

@@ -14,16 +14,16 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-import mesh
-from mesh.base.setting_names import VARIABLE_PREFIX
-from mesh.cli.commands.identity import new_secret
-from mesh.cli.input.options import GRACE_S
-from mesh.cli.process.stopping import stop_timeout_s
-from mesh.control.async_client import AsyncClient
-from mesh.control.errors import NoNode, Unanswered
-from mesh.transport.system.private_files import create_private
-from mesh.transport.system.processes import ChildProcess
-from mesh.transport.tasks import start_later
+import gossamer
+from gossamer.mesh.base.setting_names import VARIABLE_PREFIX
+from gossamer.mesh.cli.commands.identity import new_secret
+from gossamer.mesh.cli.input.options import GRACE_S
+from gossamer.mesh.cli.process.stopping import stop_timeout_s
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.errors import NoNode, Unanswered
+from gossamer.transport.system.private_files import create_private
+from gossamer.transport.system.processes import ChildProcess
+from gossamer.transport.tasks import start_later
 
 if TYPE_CHECKING:
     from typing import Self
@@ -51,7 +51,7 @@ class NodeProcess:
         command = ["up"] if self.program is None else ["run", str(self.program)]
         with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
             self._child = await ChildProcess.start(
-                sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos",
+                sys.executable, "-m", "gossamer.mesh.cli", *command, self.name, "--json", "--chaos",
                 "--mesh", self._cluster.mesh, "--secret-file", str(self._cluster.secret_file),
                 "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options, *options,
                 stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=errors,
@@ -141,7 +141,7 @@ class Cluster:
         with create_private(self.secret_file) as file:
             file.write(f"{secret}\n".encode())
         self.mesh = "demo-" + hashlib.blake2b(secret.encode(), digest_size=4).hexdigest()
-        root = str(Path(mesh.__file__).parent.parent)
+        root = str(Path(gossamer.__file__).parent.parent)
         path = os.pathsep.join(each for each in (root, os.environ.get("PYTHONPATH")) if each)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(VARIABLE_PREFIX)}
         # its own state folder: the user's commands do not see these nodes

@@ -8,14 +8,14 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from mesh.cli.output.printer import Output
-from mesh.cli.process.stopping import handle_signals
-from mesh.control.async_client import AsyncClient
-from mesh.control.errors import ControlError, Misused, NoNode
-from mesh.extensions.demo import newsroom as demo_newsroom
-from mesh.extensions.demo.nodes import Cluster, NodeProcess
-from mesh.extensions.observe.cli.page import WebOptions, open_page
-from mesh.transport.address import is_loopback
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.process.stopping import handle_signals
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.errors import ControlError, Misused, NoNode
+from gossamer.mesh.extensions.demo import newsroom as demo_newsroom
+from gossamer.mesh.extensions.demo.nodes import Cluster, NodeProcess
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.transport.address import is_loopback
 
 NAMES = ("ann", "ben", "cal", "dan", "eve")
 TOPICS = ("tea", "tides", "bees", "maps", "glass", "bridges", "comets")

@@ -6,7 +6,7 @@ its ``catalog``. ``source`` and ``push`` store a directory, and ``pull`` and ``t
 run a folder's code.
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("storage", "blobs", "agents"),

@@ -12,13 +12,13 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.extensions.folders.head import Head
-from mesh.extensions.folders.names import CHANGED, HEADS, STORE
-from mesh.transport.backoff import Backoff
-from mesh.transport.identity import NodeId, fingerprint
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.folders.head import Head
+from gossamer.mesh.extensions.folders.names import CHANGED, HEADS, STORE
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.identity import NodeId, fingerprint
 
 FOLDERS_MAX = 1000  # a push of a further one is refused
 DELETED_MAX = 1000  # the oldest tombstones beyond it are forgotten

@@ -15,22 +15,22 @@ from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import aclosing
 from functools import partial
 
-from mesh.extensions.blobs.chunks import SMALL_BYTES
-from mesh.extensions.blobs.download import Download
-from mesh.extensions.blobs.listing import list_all
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_complete, tombstone
-from mesh.extensions.blobs.lookup import locate
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.small import get_small, put_small
-from mesh.extensions.blobs.sources import Bytes
-from mesh.extensions.blobs.upload import Upload
-from mesh.extensions.blobs.wire import COPIES, Extend, Header
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.head import Head
-from mesh.extensions.folders.names import OLD_BLOBS
-from mesh.extensions.folders.renewal import Renewed, renew
-from mesh.extensions.folders.tree import TREE_BYTES_MAX, Piece, Tree, blob_prefix, fingerprint
-from mesh.extensions.storage.errors import BlobDamaged
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
+from gossamer.mesh.extensions.blobs.download import Download
+from gossamer.mesh.extensions.blobs.listing import list_all
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_complete, tombstone
+from gossamer.mesh.extensions.blobs.lookup import locate
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.small import get_small, put_small
+from gossamer.mesh.extensions.blobs.sources import Bytes
+from gossamer.mesh.extensions.blobs.upload import Upload
+from gossamer.mesh.extensions.blobs.wire import COPIES, Extend, Header
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.head import Head
+from gossamer.mesh.extensions.folders.names import OLD_BLOBS
+from gossamer.mesh.extensions.folders.renewal import Renewed, renew
+from gossamer.mesh.extensions.folders.tree import TREE_BYTES_MAX, Piece, Tree, blob_prefix, fingerprint
+from gossamer.mesh.extensions.storage.errors import BlobDamaged
 
 LABEL = "folder"
 RELEASES_AT_ONCE = 64

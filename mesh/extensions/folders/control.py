@@ -10,8 +10,8 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.base.dangers import Danger
-from mesh.core.control_request import (
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.core.control_request import (
     ControlExchange,
     ControlQuery,
     ControlRequest,
@@ -20,9 +20,9 @@ from mesh.core.control_request import (
     Name,
     Seconds,
 )
-from mesh.core.node import CoreNode
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.transport.identity import NodeId
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.transport.identity import NodeId
 
 Directory: TypeAlias = Annotated[str, Meta(min_length=1, max_length=4096)]
 
@@ -36,9 +36,9 @@ class FolderPush(ControlExchange, frozen=True, tag="folder-push"):
     restart: bool = False
 
     async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
-        from mesh.extensions.folders.push import Push
-        from mesh.extensions.folders.source import Entry
-        from mesh.extensions.folders.tree import check_size
+        from gossamer.mesh.extensions.folders.push import Push
+        from gossamer.mesh.extensions.folders.source import Entry
+        from gossamer.mesh.extensions.folders.tree import check_size
 
         entries = []
         async for item in items:
@@ -58,7 +58,7 @@ class FolderOutcome(ControlRequest, frozen=True, tag="folder-outcome"):
     timeout: Seconds
 
     async def answer(self, node: CoreNode) -> Any:
-        from mesh.extensions.folders.runners import wait_for_outcome
+        from gossamer.mesh.extensions.folders.runners import wait_for_outcome
 
         catalog = FoldersExtension.of(node).catalog
         return await wait_for_outcome(catalog, NodeId.parse(self.runner), self.stamp, self.timeout)
@@ -72,7 +72,7 @@ class FolderPull(ControlStream, frozen=True, tag="folder-pull"):
     follow: bool = False
 
     def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        from mesh.extensions.folders.pull import follow, pull
+        from gossamer.mesh.extensions.folders.pull import follow, pull
 
         return (follow if self.follow else pull)(FoldersExtension.of(node), self.name, Path(self.path))
 
@@ -81,7 +81,7 @@ class FolderList(ControlQuery, frozen=True, tag="folder-list"):
     """The latest version of each folder."""
 
     async def answer(self, node: CoreNode) -> Any:
-        from mesh.extensions.folders.push import describe
+        from gossamer.mesh.extensions.folders.push import describe
 
         catalog = FoldersExtension.of(node).catalog
         await catalog.refresh()
@@ -94,13 +94,13 @@ class FolderDelete(DangerousRequest, frozen=True, tag="folder-delete"):
     name: Name
 
     async def danger(self, node: CoreNode) -> Danger | None:
-        from mesh.extensions.folders.push import danger_of_delete
+        from gossamer.mesh.extensions.folders.push import danger_of_delete
 
         catalog = FoldersExtension.of(node).catalog
         await catalog.refresh()
         return None if catalog.get(self.name) is None else danger_of_delete(self.name)
 
     async def answer(self, node: CoreNode) -> Any:
-        from mesh.extensions.folders.push import delete
+        from gossamer.mesh.extensions.folders.push import delete
 
         return await delete(FoldersExtension.of(node), self.name)

@@ -1,6 +1,6 @@
 """The exception for a failed folder push or pull. Only commands see it, so it is not public."""
 
-from mesh.base.errors import MeshError
+from gossamer.mesh.base.errors import MeshError
 
 
 class FolderError(MeshError):

@@ -7,24 +7,24 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from mesh.core.extension import Context, Extension
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.folders.names import CHANGED, HEADS, OLD_BLOBS, OUTCOME, PREPARE, RENEW, RUNS, STORE
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.folders.names import CHANGED, HEADS, OLD_BLOBS, OUTCOME, PREPARE, RENEW, RUNS, STORE
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
 
 if TYPE_CHECKING:
-    from mesh.extensions.folders.catalog import Catalog
-    from mesh.extensions.folders.contents import Contents
-    from mesh.extensions.folders.hashes import Hashes
-    from mesh.extensions.folders.runners import Runner
+    from gossamer.mesh.extensions.folders.catalog import Catalog
+    from gossamer.mesh.extensions.folders.contents import Contents
+    from gossamer.mesh.extensions.folders.hashes import Hashes
+    from gossamer.mesh.extensions.folders.runners import Runner
 
 
 class FoldersExtension(Extension):
     """Does nothing until the mesh has a folder. ``runner`` is set by ``gossamer run --folder``."""
 
-    control = ("mesh.extensions.folders.control",)
+    control = ("gossamer.mesh.extensions.folders.control",)
 
     def __init__(self) -> None:
         self._catalog: Catalog | None = None
@@ -61,7 +61,7 @@ class FoldersExtension(Extension):
     def catalog(self) -> Catalog:
         """This node's catalog of folders. Raises ``Closed``."""
         if self._catalog is None:
-            from mesh.extensions.folders.catalog import Catalog
+            from gossamer.mesh.extensions.folders.catalog import Catalog
 
             self._catalog = Catalog(self.context)
         return self._catalog
@@ -69,14 +69,14 @@ class FoldersExtension(Extension):
     @property
     def hashes(self) -> Hashes:
         if self._hashes is None:
-            from mesh.extensions.folders.hashes import Hashes
+            from gossamer.mesh.extensions.folders.hashes import Hashes
 
             # A simulated clock cannot tell the age of a real file.
             self._hashes = Hashes(None if self.context.is_simulated else self.context.now_ms)
         return self._hashes
 
     def contents(self, name: str) -> Contents:
-        from mesh.extensions.folders.contents import Contents
+        from gossamer.mesh.extensions.folders.contents import Contents
 
         return Contents(BlobsExtension.of(self.context.node).shard, name)
 
@@ -85,19 +85,19 @@ class FoldersExtension(Extension):
         return self._pushing.setdefault(name, asyncio.Lock())
 
     async def latest_versions(self, versions: set[str]) -> dict[str, str]:
-        from mesh.extensions.folders.runners import latest_versions
+        from gossamer.mesh.extensions.folders.runners import latest_versions
 
         return await latest_versions(self.catalog, versions)
 
     async def load_error(self, runner: NodeId, version: str) -> str | None:
-        from mesh.extensions.folders.runners import load_error
+        from gossamer.mesh.extensions.folders.runners import load_error
 
         return await load_error(self.catalog, runner, version)
 
     def _explain(self) -> list[dict[str, Any]]:
         if self._catalog is None or not self._catalog.existing():
             return []
-        from mesh.extensions.folders.runners import outdated_runners
+        from gossamer.mesh.extensions.folders.runners import outdated_runners
 
         return outdated_runners(self.catalog)
 
@@ -109,14 +109,14 @@ class FoldersExtension(Extension):
         return await self.catalog.on_changed(request.sender, request.body)
 
     async def _on_old_blobs(self, request: Request[str]) -> AsyncIterator[bytes]:
-        from mesh.extensions.blobs.listing import pages
+        from gossamer.mesh.extensions.blobs.listing import pages
 
         name, _, stamp = request.body.partition("/")
         async for page in pages(self.contents(name).local_older_than(int(stamp))):
             yield page
 
     async def _on_renew(self, request: Request[bytes]) -> bytes:
-        from mesh.extensions.folders.renewal import answer
+        from gossamer.mesh.extensions.folders.renewal import answer
 
         return await answer(BlobsExtension.of(self.context.node).shard, request.sender, request.body)
 
@@ -124,7 +124,7 @@ class FoldersExtension(Extension):
         return self.runner is not None and self.runner.folder == request.body
 
     async def _on_prepare(self, request: Request[tuple[int, bool]]) -> list[list[str]]:
-        from mesh.extensions.folders.runners import running_jobs
+        from gossamer.mesh.extensions.folders.runners import running_jobs
 
         if self.runner is None:
             return []

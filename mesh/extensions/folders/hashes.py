@@ -10,11 +10,11 @@ import os
 from collections.abc import Callable
 from typing import BinaryIO
 
-from mesh.extensions.folders.tree import PIECE_BYTES, fingerprint
-from mesh.transport.base import MILLISECOND
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.system.file_systems import sync_file_system
-from mesh.transport.system.files import track_changes
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, fingerprint
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.system.file_systems import sync_file_system
+from gossamer.transport.system.files import track_changes
 
 PIECES_MAX = 60_000  # about 15 MB; the largest folder has 36,384
 SETTLED_MS = 2000  # a younger file could change again within the same tick of its file system's clock

@@ -8,10 +8,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.extensions.blobs.chunks import PREFIX, is_name
-from mesh.extensions.blobs.wire import Number, Word
-from mesh.extensions.folders.errors import FolderError
-from mesh.transport.identity import Identity, Mesh, Suite, verify
+from gossamer.mesh.extensions.blobs.chunks import PREFIX, is_name
+from gossamer.mesh.extensions.blobs.wire import Number, Word
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.transport.identity import Identity, Mesh, Suite, verify
 
 PURPOSE = b"folder"
 # A repeated put raises the epoch of a blob by one. The next stamp has to be above that, or the blob is released late.

@@ -8,15 +8,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from mesh.extensions.blobs.chunks import SMALL_BYTES
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.head import Head, check_name
-from mesh.extensions.folders.push import describe
-from mesh.extensions.folders.target import Status, Target, casefold_path
-from mesh.extensions.folders.transfers import JOB_FILES_MAX, Group, disk_groups, run_all, run_each
-from mesh.extensions.folders.tree import File, Piece, Tree, count_pieces, digest, pieces_of
-from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.head import Head, check_name
+from gossamer.mesh.extensions.folders.push import describe
+from gossamer.mesh.extensions.folders.target import Status, Target, casefold_path
+from gossamer.mesh.extensions.folders.transfers import JOB_FILES_MAX, Group, disk_groups, run_all, run_each
+from gossamer.mesh.extensions.folders.tree import File, Piece, Tree, count_pieces, digest, pieces_of
+from gossamer.mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
 
 T = TypeVar("T")
 Item = TypeVar("Item")

@@ -8,19 +8,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from mesh.base.dangers import Danger
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.folders.catalog import FOLDERS_MAX
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.head import STAMP_STEP, Head, check_name, next_stamp
-from mesh.extensions.folders.runners import find_runners, prepare_runners
-from mesh.extensions.folders.source import Entry, changed_during_push, hash_piece, read_piece
-from mesh.extensions.folders.transfers import Group, disk_groups, progress, run_all, run_each, size_of
-from mesh.extensions.folders.tree import File, Piece, Tree, check_path, check_size, count_pieces, pieces_of
-from mesh.extensions.storage.errors import BlobsFull
-from mesh.trust.policy import Need
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.folders.catalog import FOLDERS_MAX
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.head import STAMP_STEP, Head, check_name, next_stamp
+from gossamer.mesh.extensions.folders.runners import find_runners, prepare_runners
+from gossamer.mesh.extensions.folders.source import Entry, changed_during_push, hash_piece, read_piece
+from gossamer.mesh.extensions.folders.transfers import Group, disk_groups, progress, run_all, run_each, size_of
+from gossamer.mesh.extensions.folders.tree import File, Piece, Tree, check_path, check_size, count_pieces, pieces_of
+from gossamer.mesh.extensions.storage.errors import BlobsFull
+from gossamer.mesh.trust.policy import Need
 
 WRITE_FOLDERS = Need(None, "push or delete folders")
 

@@ -11,15 +11,15 @@ from typing import Annotated, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.base.errors import MeshError
-from mesh.extensions.blobs.log import BLOB, FOREVER_MS, is_complete
-from mesh.extensions.blobs.repair import renewal
-from mesh.extensions.blobs.shard import Shard
-from mesh.extensions.blobs.small import is_stored
-from mesh.extensions.blobs.wire import COPIES, Answer, Header, Number, Read, Word
-from mesh.extensions.folders.catalog import ANSWER_S
-from mesh.extensions.folders.names import RENEW
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.blobs.log import BLOB, FOREVER_MS, is_complete
+from gossamer.mesh.extensions.blobs.repair import renewal
+from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.small import is_stored
+from gossamer.mesh.extensions.blobs.wire import COPIES, Answer, Header, Number, Read, Word
+from gossamer.mesh.extensions.folders.catalog import ANSWER_S
+from gossamer.mesh.extensions.folders.names import RENEW
+from gossamer.transport.identity import NodeId
 
 BLOBS_MAX = 250  # blobs in one request
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.base.waits import wait_until
-from mesh.core.extension import Context
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.folders.catalog import ANSWER_S, RETRY_S, Catalog
-from mesh.extensions.folders.head import Head
-from mesh.extensions.folders.names import OUTCOME, PREPARE, RUNS
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.folders.catalog import ANSWER_S, RETRY_S, Catalog
+from gossamer.mesh.extensions.folders.head import Head
+from gossamer.mesh.extensions.folders.names import OUTCOME, PREPARE, RUNS
+from gossamer.transport.identity import NodeId
 
 POLL_S = 5.0  # how long a runner holds a request that it cannot answer yet
 DOWN_S = 20.0  # a runner that restarts has "left". One that is down for this long is no longer awaited

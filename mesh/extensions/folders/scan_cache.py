@@ -10,10 +10,10 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from mesh.extensions.folders.credentials import RULES_VERSION, Finding, find_credentials
-from mesh.extensions.folders.hashes import Tracker, stat_key
-from mesh.extensions.folders.tree import digest
-from mesh.transport.system.files import open_without_waiting
+from gossamer.mesh.extensions.folders.credentials import RULES_VERSION, Finding, find_credentials
+from gossamer.mesh.extensions.folders.hashes import Tracker, stat_key
+from gossamer.mesh.extensions.folders.tree import digest
+from gossamer.transport.system.files import open_without_waiting
 
 NAME_DIGITS = 2  # so there are at most 256 caches; directories that share one replace each other's entries
 

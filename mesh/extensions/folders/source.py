@@ -10,14 +10,14 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from mesh.extensions.folders.credentials import Finding, find_credentials
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.hashes import Hashes, Tracker
-from mesh.extensions.folders.patterns import Pattern
-from mesh.extensions.folders.scan_cache import ScanCache
-from mesh.extensions.folders.tree import PIECE_BYTES, check_path, check_size
-from mesh.transport.keyfile import KEY_FILE
-from mesh.transport.system.files import open_without_waiting
+from gossamer.mesh.extensions.folders.credentials import Finding, find_credentials
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.hashes import Hashes, Tracker
+from gossamer.mesh.extensions.folders.patterns import Pattern
+from gossamer.mesh.extensions.folders.scan_cache import ScanCache
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, check_path, check_size
+from gossamer.transport.keyfile import KEY_FILE
+from gossamer.transport.system.files import open_without_waiting
 
 GENERATED = {"__pycache__": "cache", "node_modules": "environment", "site-packages": "environment"}
 MARKS = {"pyvenv.cfg": "environment", "conda-meta": "environment", KEY_FILE: "data directory of a node"}

@@ -23,11 +23,11 @@ from typing import BinaryIO
 import msgspec
 from msgspec import Struct
 
-from mesh.extensions.blobs.chunks import SMALL_BYTES
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.hashes import SINGLE_SYNCS_MAX, Hashes
-from mesh.extensions.folders.source import is_link
-from mesh.extensions.folders.tree import (
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.hashes import SINGLE_SYNCS_MAX, Hashes
+from gossamer.mesh.extensions.folders.source import is_link
+from gossamer.mesh.extensions.folders.tree import (
     PIECE_BYTES,
     File,
     Piece,
@@ -38,8 +38,8 @@ from mesh.extensions.folders.tree import (
     parents,
     problem_on_windows,
 )
-from mesh.transport.system.file_systems import open_file_system, sync_file_system
-from mesh.transport.system.files import open_without_waiting, remove, replace, sync_folder, write_atomically
+from gossamer.transport.system.file_systems import open_file_system, sync_file_system
+from gossamer.transport.system.files import open_without_waiting, remove, replace, sync_folder, write_atomically
 
 RECORDS = ".gossamer-folder"
 NAMED_MAX = 10  # how many invalid names one error lists

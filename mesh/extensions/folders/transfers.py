@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
-from mesh.extensions.blobs.chunks import SMALL_BYTES
-from mesh.extensions.folders.tree import PIECE_BYTES, Piece
-from mesh.transport.tasks import start_later
+from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, Piece
+from gossamer.transport.tasks import start_later
 
 RUNNING_LARGE_PIECES_MAX = 32  # each has requests of its own
 RUNNING_BYTES_MAX = 12 << 20  # their data is in memory

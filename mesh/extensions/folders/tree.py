@@ -14,8 +14,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.extensions.blobs.chunks import Fingerprint, is_name
-from mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name
+from gossamer.mesh.extensions.folders.errors import FolderError
 
 PIECE_BYTES = 4 << 20
 # Two versions of this size stay below the 100,000 blobs at which a keeper removes blobs early.

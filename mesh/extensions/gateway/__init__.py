@@ -4,7 +4,7 @@
 implement the two protocols, and declare their servers in the group "gateway".
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("http", "records", "agents", "consensus", "tasks"),

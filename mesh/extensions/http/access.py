@@ -11,12 +11,12 @@ from typing import Literal, TypeAlias
 from aiohttp import web
 from cryptography.x509 import load_der_x509_certificate
 
-from mesh.extensions.http.admission import Admission, Limits, Refused
-from mesh.extensions.http.callers import Anyone, Callers, Tokens
-from mesh.extensions.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
-from mesh.extensions.http.request_checks import LOOPBACK_HOSTS
-from mesh.extensions.http.tls import CLIENT, Certificates, Tls, name_in
-from mesh.transport.address import host_of, is_loopback
+from gossamer.mesh.extensions.http.admission import Admission, Limits, Refused
+from gossamer.mesh.extensions.http.callers import Anyone, Callers, Tokens
+from gossamer.mesh.extensions.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
+from gossamer.mesh.extensions.http.request_checks import LOOPBACK_HOSTS
+from gossamer.mesh.extensions.http.tls import CLIENT, Certificates, Tls, name_in
+from gossamer.transport.address import host_of, is_loopback
 
 # A page sends about 3 requests a second, and 25 when it loads. The control socket takes 512 at once, for all commands.
 LIMITS = Limits(requests_per_s=100.0, burst=1000, open_max=64, open_total_max=256)

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from mesh.extensions.http.callers import Caller, Callers, IssuedTokens, bearer_token
-from mesh.extensions.http.limits import REQUEST_BYTES_MAX, Limits
-from mesh.extensions.http.tls import Certificates
+from gossamer.mesh.extensions.http.callers import Caller, Callers, IssuedTokens, bearer_token
+from gossamer.mesh.extensions.http.limits import REQUEST_BYTES_MAX, Limits
+from gossamer.mesh.extensions.http.tls import Certificates
 
 __all__ = ["REQUEST_BYTES_MAX", "Admission", "Limits", "Refused"]
 

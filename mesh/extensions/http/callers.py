@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-from mesh.extensions.http.refusal_log import RefusalLog
-from mesh.extensions.http.token_file import TOKEN_CHARS_LEAST, Holders, TokenFile
+from gossamer.mesh.extensions.http.refusal_log import RefusalLog
+from gossamer.mesh.extensions.http.token_file import TOKEN_CHARS_LEAST, Holders, TokenFile
 
 ANYONE = "anyone"  # the name of all clients of a gateway without tokens
 

@@ -10,9 +10,17 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed.schema_reader import ANY_KIND, Schema, field_options, is_untyped, item_options, kinds_of, options_of
-from mesh.base.loggers import escaping_logger
-from mesh.messaging.content.part import Part
+from gossamer.crdt.typed.schema_reader import (
+    ANY_KIND,
+    Schema,
+    field_options,
+    is_untyped,
+    item_options,
+    kinds_of,
+    options_of,
+)
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.messaging.content.part import Part
 
 SAFE_MAX = (1 << 53) - 1  # a larger float stands for several integers (RFC 7493, section 2.2)
 INTEGER_MAX = 1 << 64  # the mesh has no larger integers, so a larger number counts as a float

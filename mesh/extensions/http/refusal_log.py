@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.loggers import escaping_logger
 
 PERIOD_S = 60.0
 LINES_MAX = 10  # lines in one period; further refusals are counted, and the next line has their number

@@ -9,13 +9,20 @@ from contextlib import suppress
 from typing import Any, TypeAlias
 from urllib.parse import quote, unquote
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.http.admission import Admission, Refused
-from mesh.extensions.http.callers import IssuedTokens
-from mesh.extensions.http.proxies import FORWARDED, PUBLIC_URL, Proxies, PublicAddress, public_url, without_port
-from mesh.extensions.http.refusal_log import RefusalLog
-from mesh.extensions.http.resource_metadata import ResourceMetadata, is_metadata
-from mesh.extensions.http.tls import Certificates
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.http.admission import Admission, Refused
+from gossamer.mesh.extensions.http.callers import IssuedTokens
+from gossamer.mesh.extensions.http.proxies import (
+    FORWARDED,
+    PUBLIC_URL,
+    Proxies,
+    PublicAddress,
+    public_url,
+    without_port,
+)
+from gossamer.mesh.extensions.http.refusal_log import RefusalLog
+from gossamer.mesh.extensions.http.resource_metadata import ResourceMetadata, is_metadata
+from gossamer.mesh.extensions.http.tls import Certificates
 
 Scope: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.extensions.http.callers import IssuedTokens
+from gossamer.mesh.extensions.http.callers import IssuedTokens
 
 WELL_KNOWN = "/.well-known/oauth-protected-resource"
 

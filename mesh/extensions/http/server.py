@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 
 from aiohttp import web
 
-from mesh.extensions.http.tls import Tls
-from mesh.transport.address import ALL_INTERFACES, join_address, split_address
-from mesh.transport.runtime.process_forks import hold
-from mesh.transport.system.network import keep_accepting
+from gossamer.mesh.extensions.http.tls import Tls
+from gossamer.transport.address import ALL_INTERFACES, join_address, split_address
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import keep_accepting
 
 IDLE_S = 75.0  # a connection without a request is closed after this long
 STOP_S = 0.5  # for open requests when the server stops; then they are cancelled

@@ -14,10 +14,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import NameOID
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.pem_files import FILE_BYTES_MAX, for_openssl, plain_pem
-from mesh.base.pinned_path import PinnedPath
-from mesh.extensions.http.callers import Caller
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.pem_files import FILE_BYTES_MAX, for_openssl, plain_pem
+from gossamer.mesh.base.pinned_path import PinnedPath
+from gossamer.mesh.extensions.http.callers import Caller
 
 log = escaping_logger("gossamer.gateway")
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.loggers import escaping_logger
 
 TOKEN_CHARS_LEAST = 16  # a shorter one can be guessed
 FILE_BYTES_MAX = 1 << 20

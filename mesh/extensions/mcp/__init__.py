@@ -4,7 +4,7 @@
 tools of a server as capabilities. ``content`` converts the results in both directions.
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("http", "agents", "tasks", "gateway"),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from crdt.typed.schema_reader import Schema, items_of, options_of, takes
-from mesh.extensions.gateway.base.values import to_json
+from gossamer.crdt.typed.schema_reader import Schema, items_of, options_of, takes
+from gossamer.mesh.extensions.gateway.base.values import to_json
 
 KINDS = {
     bool: ("boolean",), int: ("integer", "number"), float: ("number",), str: ("string",), bytes: ("string",),

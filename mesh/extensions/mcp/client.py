@@ -17,17 +17,24 @@ from mcp import Client, MCPError
 from mcp.client.subscriptions import ListenNotSupportedError, SubscriptionLost
 from mcp.shared.message import SessionMessage
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.call import Call
-from mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent, SessionLost, cause_of
-from mesh.extensions.gateway.backends.tool_list import Tool
-from mesh.extensions.gateway.base.schemas import of_field
-from mesh.extensions.gateway.http.outbound import Token, explain_network, without_secrets
-from mesh.extensions.gateway.http.server import beside
-from mesh.extensions.mcp.arguments import for_tool
-from mesh.extensions.mcp.content import (
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.call import Call
+from gossamer.mesh.extensions.gateway.backends.imported import (
+    Connection,
+    Failure,
+    Imported,
+    NotSent,
+    SessionLost,
+    cause_of,
+)
+from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
+from gossamer.mesh.extensions.gateway.base.schemas import of_field
+from gossamer.mesh.extensions.gateway.http.outbound import Token, explain_network, without_secrets
+from gossamer.mesh.extensions.gateway.http.server import beside
+from gossamer.mesh.extensions.mcp.arguments import for_tool
+from gossamer.mesh.extensions.mcp.content import (
     HINTS,
     WRAPPED,
     as_text,
@@ -37,9 +44,9 @@ from mesh.extensions.mcp.content import (
     is_wrapper,
     remarks,
 )
-from mesh.extensions.mcp.open_requests import OpenRequests
-from mesh.extensions.mcp.replies import all_tools, reply_in, valid_tools
-from mesh.extensions.mcp.transports import Process, Refusal, Web, is_call
+from gossamer.mesh.extensions.mcp.open_requests import OpenRequests
+from gossamer.mesh.extensions.mcp.replies import all_tools, reply_in, valid_tools
+from gossamer.mesh.extensions.mcp.transports import Process, Refusal, Web, is_call
 
 OLDER_TRANSPORT = (400, 404, 405)  # by the specification, a server with that transport answers the handshake so
 LISTEN_AGAIN_S = 5.0  # after a server has ended the stream of its notifications

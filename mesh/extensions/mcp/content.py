@@ -14,12 +14,12 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
-from crdt.typed.schema_reader import Schema, field_options, items_of, kind_of, options_of, rewritten, takes
-from mesh.extensions.gateway.backends.base import describe
-from mesh.extensions.gateway.base.schemas import as_field, for_clients, is_part
-from mesh.extensions.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
-from mesh.extensions.http.numbers import with_integers
-from mesh.messaging.content.part import Part
+from gossamer.crdt.typed.schema_reader import Schema, field_options, items_of, kind_of, options_of, rewritten, takes
+from gossamer.mesh.extensions.gateway.backends.base import describe
+from gossamer.mesh.extensions.gateway.base.schemas import as_field, for_clients, is_part
+from gossamer.mesh.extensions.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
+from gossamer.mesh.extensions.http.numbers import with_integers
+from gossamer.mesh.messaging.content.part import Part
 
 # A tool takes and returns an object, so any other value is wrapped in such a field.
 WRAPPED = "result"

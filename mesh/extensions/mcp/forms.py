@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from crdt.typed.schema_reader import Schema, is_untyped, options_of
+from gossamer.crdt.typed.schema_reader import Schema, is_untyped, options_of
 
 FIELD = "answer"
 _KEYWORDS = {

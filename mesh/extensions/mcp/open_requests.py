@@ -6,8 +6,8 @@ from typing import Any
 
 import mcp_types as types
 
-from mesh.extensions.mcp.replies import invalid_reply
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.extensions.mcp.replies import invalid_reply
+from gossamer.transport.bounded_dict import BoundedDict
 
 REMEMBERED_MAX = 10_000  # ids of open requests, and as many of closed ones; beyond it, the oldest is forgotten
 LISTEN = "subscriptions/listen"  # a request that stays open

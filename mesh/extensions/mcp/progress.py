@@ -9,9 +9,9 @@ from typing import Any
 
 import anyio
 
-from mesh.base.waits import wait_for_event
-from mesh.extensions.mcp.content import MESSAGE_CHARS_MAX
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.extensions.mcp.content import MESSAGE_CHARS_MAX
+from gossamer.transport.tasks import start_later
 
 RISE = 1e-6  # progress has to rise with each report, also where only the text is new
 HEARTBEAT_S = 5.0  # progress is reported at least this often: clients give up on a silent call, many after 60 s

@@ -14,7 +14,7 @@ from mcp import MCPError
 from mcp_types.methods import validate_server_result
 from pydantic import ValidationError
 
-from mesh.extensions.gateway.backends.imported import Failure
+from gossamer.mesh.extensions.gateway.backends.imported import Failure
 
 PAGES_MAX = 1000  # per list of tools; a server with more is refused
 BRACES_MAX = 32  # places in an unreadable line at which a reply is looked for

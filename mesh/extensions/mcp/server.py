@@ -15,19 +15,19 @@ from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
 
-from mesh.base.errors import BodyInvalid
-from mesh.base.version import own_version
-from mesh.control.errors import Refused
-from mesh.core import function_threads as threads
-from mesh.extensions.agents.large_values import check_bytes, pack
-from mesh.extensions.gateway.base.mesh_access import Offer
-from mesh.extensions.gateway.base.stopping import Stopped, Stopping
-from mesh.extensions.gateway.base.values import check_size, with_parts
-from mesh.extensions.gateway.http.endpoint import Endpoint
-from mesh.extensions.gateway.http.request_spans import tool_span
-from mesh.extensions.gateway.http.server import beside
-from mesh.extensions.http.request_checks import CALLER, App
-from mesh.extensions.mcp.content import (
+from gossamer.mesh.base.errors import BodyInvalid
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.control.errors import Refused
+from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.extensions.agents.large_values import check_bytes, pack
+from gossamer.mesh.extensions.gateway.base.mesh_access import Offer
+from gossamer.mesh.extensions.gateway.base.stopping import Stopped, Stopping
+from gossamer.mesh.extensions.gateway.base.values import check_size, with_parts
+from gossamer.mesh.extensions.gateway.http.endpoint import Endpoint
+from gossamer.mesh.extensions.gateway.http.request_spans import tool_span
+from gossamer.mesh.extensions.gateway.http.server import beside
+from gossamer.mesh.extensions.http.request_checks import CALLER, App
+from gossamer.mesh.extensions.mcp.content import (
     HINTS,
     as_progress,
     failure,
@@ -38,11 +38,11 @@ from mesh.extensions.mcp.content import (
     to_result,
     with_parsed_json,
 )
-from mesh.extensions.mcp.names import Target, ToolNames
-from mesh.extensions.mcp.progress import Progress
-from mesh.extensions.mcp.sessions import OpenCalls, Sessions
-from mesh.extensions.mcp.task_tools import Result, TaskCall, answer_tool
-from mesh.extensions.mcp.tool_access import NodeToolAccess, ToolAccess
+from gossamer.mesh.extensions.mcp.names import Target, ToolNames
+from gossamer.mesh.extensions.mcp.progress import Progress
+from gossamer.mesh.extensions.mcp.sessions import OpenCalls, Sessions
+from gossamer.mesh.extensions.mcp.task_tools import Result, TaskCall, answer_tool
+from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess, ToolAccess
 
 GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has checked the host
 AGAIN_S = 1.0  # before the list of tools is watched again, while the node is down

@@ -21,14 +21,14 @@ from mcp import MCPError
 from mcp.server.streamable_http import REQUEST_CANCELLED
 from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
-from mesh.base.errors import Closed, MeshError, NoHandler
-from mesh.base.loggers import escaping_logger
-from mesh.base.waits import wait_until
-from mesh.core.extension import Context, Extension
-from mesh.extensions.http.request_checks import CALLER, App, Receive, Scope, Send
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import cancel_and_wait, start_later
+from gossamer.mesh.base.errors import Closed, MeshError, NoHandler
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.http.request_checks import CALLER, App, Receive, Scope, Send
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import cancel_and_wait, start_later
 
 SESSION = b"mcp-session-id"
 VERSION = b"mcp-protocol-version"

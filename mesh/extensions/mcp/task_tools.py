@@ -15,24 +15,32 @@ import msgspec
 from mcp import MCPError
 from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
-from crdt.typed.schema_reader import Schema
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
-from mesh.extensions.gateway.base.mesh_access import Event, Offer, is_answer, value_of
-from mesh.extensions.gateway.base.schemas import for_clients
-from mesh.extensions.gateway.base.stopping import Stopped, Stopping
-from mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
-from mesh.extensions.http.numbers import with_integers
-from mesh.extensions.mcp.content import as_progress, as_text, failure, reason, to_content, to_contents, to_task_result
-from mesh.extensions.mcp.forms import FIELD, Form, form_for
-from mesh.extensions.mcp.names import ANSWER, ToolNames
-from mesh.extensions.mcp.progress import Progress
-from mesh.extensions.mcp.request_state import Round
-from mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
-from mesh.extensions.tasks.journal.entries import StepTry
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.messaging.content.part import Part
-from mesh.transport.tasks import start_later
+from gossamer.crdt.typed.schema_reader import Schema
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
+from gossamer.mesh.extensions.gateway.base.mesh_access import Event, Offer, is_answer, value_of
+from gossamer.mesh.extensions.gateway.base.schemas import for_clients
+from gossamer.mesh.extensions.gateway.base.stopping import Stopped, Stopping
+from gossamer.mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
+from gossamer.mesh.extensions.http.numbers import with_integers
+from gossamer.mesh.extensions.mcp.content import (
+    as_progress,
+    as_text,
+    failure,
+    reason,
+    to_content,
+    to_contents,
+    to_task_result,
+)
+from gossamer.mesh.extensions.mcp.forms import FIELD, Form, form_for
+from gossamer.mesh.extensions.mcp.names import ANSWER, ToolNames
+from gossamer.mesh.extensions.mcp.progress import Progress
+from gossamer.mesh.extensions.mcp.request_state import Round
+from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
+from gossamer.mesh.extensions.tasks.journal.entries import StepTry
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.transport.tasks import start_later
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
 CANCEL_AGAIN_S = 1.0  # between attempts

@@ -7,11 +7,11 @@ from typing import Any, NamedTuple, Protocol, Self
 
 import msgspec
 
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
-from mesh.extensions.gateway.base.shown_questions import note_question, was_shown
-from mesh.extensions.gateway.base.task_owners import origin_in
-from mesh.extensions.gateway.base.values import with_parts
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
+from gossamer.mesh.extensions.gateway.base.shown_questions import note_question, was_shown
+from gossamer.mesh.extensions.gateway.base.task_owners import origin_in
+from gossamer.mesh.extensions.gateway.base.values import with_parts
 
 
 class Question(NamedTuple):

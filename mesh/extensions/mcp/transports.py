@@ -22,12 +22,12 @@ from mcp.client.sse import sse_client
 from mcp.client.stdio import stdio_client
 from mcp.client.streamable_http import streamable_http_client
 
-from mesh.base.waits import wait_until
-from mesh.extensions.gateway.backends.http_errors import explain_response
-from mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, SessionLost, cause_of
-from mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
-from mesh.extensions.http.admission import REQUEST_BYTES_MAX
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.extensions.gateway.backends.http_errors import explain_response
+from gossamer.mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, SessionLost, cause_of
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
+from gossamer.mesh.extensions.http.admission import REQUEST_BYTES_MAX
+from gossamer.transport.tasks import resolve_if_pending
 
 # How much of a process's error output is shown in the cause of its end.
 LAST_LINES = 5

@@ -1,6 +1,6 @@
 """Namespaces. The tasks, blobs and quotas of a private namespace are isolated on the members that have access to it."""
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("blobs", "records", "agents", "quotas", "tasks"),

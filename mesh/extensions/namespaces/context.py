@@ -9,16 +9,16 @@ from inspect import CORO_CLOSED, getcoroutinestate
 from random import Random
 from typing import Any, cast
 
-from mesh.base.callbacks import Callbacks
-from mesh.base.errors import NotReached
-from mesh.core.context_members import ContextMembers
-from mesh.core.context_rights import ContextRights
-from mesh.core.extension import Context, E, Extension, Peer
-from mesh.core.metrics import Metrics
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need, private_name
-from mesh.trust.privacy import may_read, was_removed
-from mesh.trust.trust import Trust
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.base.errors import NotReached
+from gossamer.mesh.core.context_members import ContextMembers
+from gossamer.mesh.core.context_rights import ContextRights
+from gossamer.mesh.core.extension import Context, E, Extension, Peer
+from gossamer.mesh.core.metrics import Metrics
+from gossamer.mesh.trust.policy import Need, private_name
+from gossamer.mesh.trust.privacy import may_read, was_removed
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 PRUNE_AT_MIN = 64  # background tasks, from which those that have ended are forgotten
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from mesh.core.extension import Context, Extension
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.quotas.extension import QuotaExtension
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.trust.privacy import may_read
-from mesh.trust.statements import Signed
-from mesh.trust.trust import Trust
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.quotas.extension import QuotaExtension
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.trust.privacy import may_read
+from gossamer.mesh.trust.statements import Signed
+from gossamer.mesh.trust.trust import Trust
 
 if TYPE_CHECKING:
-    from mesh.extensions.namespaces.context import PrivateContext
+    from gossamer.mesh.extensions.namespaces.context import PrivateContext
 
 
 class PrivacyExtension(Extension):
@@ -57,8 +57,8 @@ class PrivacyExtension(Extension):
         opened: list[Extension] = []
         for namespace in sorted(trust.private - self._open.keys()):
             if may_read(trust, root.id, namespace):
-                from mesh.extensions.namespaces.context import PrivateContext
-                from mesh.extensions.tasks.extension import TasksExtension
+                from gossamer.mesh.extensions.namespaces.context import PrivateContext
+                from gossamer.mesh.extensions.tasks.extension import TasksExtension
 
                 context = root.private[namespace] = PrivateContext(root, trust, namespace)
                 self._open[namespace] = context, context.rights.may_write(root.id)

@@ -6,24 +6,24 @@ from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from mesh.base.durations import to_seconds
-from mesh.core.messenger import list_of_bodies
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.errors import NotPrivate
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.pools import Pool, pools
-from mesh.extensions.agents.records import AgentRecord, check_word
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.quotas.extension import QuotaExtension
-from mesh.extensions.quotas.quota import Quota
-from mesh.extensions.quotas.rights import USE_QUOTAS
-from mesh.messaging.topics.subscription import Subscription
-from mesh.state.space import Space
-from mesh.trust.policy import Need
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.core.messenger import list_of_bodies
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.errors import NotPrivate
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.pools import Pool, pools
+from gossamer.mesh.extensions.agents.records import AgentRecord, check_word
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.quotas.extension import QuotaExtension
+from gossamer.mesh.extensions.quotas.quota import Quota
+from gossamer.mesh.extensions.quotas.rights import USE_QUOTAS
+from gossamer.mesh.messaging.topics.subscription import Subscription
+from gossamer.mesh.state.space import Space
+from gossamer.mesh.trust.policy import Need
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.caller import Answers
-    from mesh.extensions.blobs.blobs import Blobs
+    from gossamer.mesh.extensions.agents.caller import Answers
+    from gossamer.mesh.extensions.blobs.blobs import Blobs
 
 T = TypeVar("T")
 
@@ -115,7 +115,7 @@ class Namespace:
     @property
     def blobs(self) -> Blobs:
         """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
-        from mesh.extensions.blobs.blobs import for_namespace
+        from gossamer.mesh.extensions.blobs.blobs import for_namespace
 
         return for_namespace(BlobsExtension.of(self._node).within(self.name).blobs, self.name)
 

@@ -8,7 +8,7 @@ Other extensions answer the page's requests about their own data, and may declar
     "spans"    a function that returns the stored spans of a trace
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("http",),

@@ -1,6 +1,6 @@
 """Quotas: limits that all nodes enforce together, also during a partition."""
 
-from mesh.base.manifest import Manifest
+from gossamer.mesh.base.manifest import Manifest
 
 MANIFEST = Manifest(
     needs=("agents",),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.facts import Fact
 
 __all__ = ["QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked"]
 

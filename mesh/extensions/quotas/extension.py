@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Extension
-from mesh.extensions.quotas.names import (
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.quotas.names import (
     CLOCK,
     INHERIT,
     LEDGERS,
@@ -19,11 +19,11 @@ from mesh.extensions.quotas.names import (
     node_of,
     period_of,
 )
-from mesh.messaging.content.received import Request
-from mesh.protocol.facts import Fact, WritesLost
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.mesh.protocol.facts import Fact, WritesLost
 
 if TYPE_CHECKING:
-    from mesh.extensions.quotas.quota import Quotas
+    from gossamer.mesh.extensions.quotas.quota import Quotas
 
 
 class QuotaExtension(Extension):
@@ -54,7 +54,7 @@ class QuotaExtension(Extension):
     def quotas(self) -> Quotas:
         """All quotas of this node. Raises ``Closed``."""
         if self._quotas is None:
-            from mesh.extensions.quotas.quota import Quotas
+            from gossamer.mesh.extensions.quotas.quota import Quotas
 
             self._quotas = Quotas(self.context.node, self.context)
         return self._quotas

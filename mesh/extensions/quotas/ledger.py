@@ -35,9 +35,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from crdt import Bounded, Map
-from mesh.extensions.quotas.names import LEDGERS, TOTALS, node_of
-from mesh.state.space import Space
+from gossamer.crdt import Bounded, Map
+from gossamer.mesh.extensions.quotas.names import LEDGERS, TOTALS, node_of
+from gossamer.mesh.state.space import Space
 
 UNITS_MAX = 1 << 62  # per operation
 

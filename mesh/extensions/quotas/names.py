@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import lru_cache
 
-from mesh.state.space import Space
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.state.space import Space
+from gossamer.transport.identity import NodeId, Origin
 
 SPACE = "mesh.quotas"  # a bounded counter for each quota, under "NAMESPACE/NAME" or "NAMESPACE/NAME/per SECONDS s"
 LEDGERS = "ledgers"  # beside them, a map by the same keys: see ``mesh.extensions.quotas.ledger``

@@ -18,28 +18,28 @@ from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontex
 from datetime import timedelta
 from math import inf
 
-from crdt.core.errors import InvalidValue
-from crdt.types.counter import AMOUNT_MAX, whole
-from mesh.base import placement
-from mesh.base.durations import positive_seconds
-from mesh.base.errors import Closed, MeshError
-from mesh.base.waits import RECHECK_S
-from mesh.core.extension import Context
-from mesh.core.hand_over import Round, fate, hand_over
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.errors import QuotaExceeded
-from mesh.extensions.agents.waiting import without_slot
-from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
-from mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
-from mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
-from mesh.extensions.quotas.reclaim import Reclaimer, covers
-from mesh.extensions.quotas.reservations import Reservations
-from mesh.extensions.quotas.usage import Usage
-from mesh.extensions.quotas.waiters import Waiters
-from mesh.state.space import Space
-from mesh.transport.backoff import Backoff
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.types.counter import AMOUNT_MAX, whole
+from gossamer.mesh.base import placement
+from gossamer.mesh.base.durations import positive_seconds
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.base.waits import RECHECK_S
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.hand_over import Round, fate, hand_over
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.errors import QuotaExceeded
+from gossamer.mesh.extensions.agents.waiting import without_slot
+from gossamer.mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
+from gossamer.mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
+from gossamer.mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
+from gossamer.mesh.extensions.quotas.reclaim import Reclaimer, covers
+from gossamer.mesh.extensions.quotas.reservations import Reservations
+from gossamer.mesh.extensions.quotas.usage import Usage
+from gossamer.mesh.extensions.quotas.waiters import Waiters
+from gossamer.mesh.state.space import Space
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 MISSES_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately

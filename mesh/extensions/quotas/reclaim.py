@@ -11,15 +11,15 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.extensions.quotas.events import QuotaReclaimed
-from mesh.extensions.quotas.ledger import Ledger
-from mesh.extensions.quotas.names import CLOCK, node_of
-from mesh.extensions.quotas.reservations import overdue
-from mesh.state.space import Space
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.quotas.events import QuotaReclaimed
+from gossamer.mesh.extensions.quotas.ledger import Ledger
+from gossamer.mesh.extensions.quotas.names import CLOCK, node_of
+from gossamer.mesh.extensions.quotas.reservations import overdue
+from gossamer.mesh.state.space import Space
+from gossamer.transport.identity import NodeId
 
 RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock

@@ -11,11 +11,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.quotas.ledger import Ledger, Reservation
-from mesh.extensions.quotas.names import SPACE, node_of
-from mesh.extensions.quotas.usage import Usage
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.quotas.ledger import Ledger, Reservation
+from gossamer.mesh.extensions.quotas.names import SPACE, node_of
+from gossamer.mesh.extensions.quotas.usage import Usage
 
 CONFIRM_S = 1.0  # a block waits this long for a majority, at its start and at its end
 

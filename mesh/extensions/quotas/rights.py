@@ -1,5 +1,5 @@
 """The permission to use quotas, which is checked in a mesh by invitation."""
 
-from mesh.trust.policy import Need
+from gossamer.mesh.trust.policy import Need
 
 USE_QUOTAS = Need(None, "use quotas")

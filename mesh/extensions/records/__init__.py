@@ -19,7 +19,7 @@ unverified   Not yet compared with the other keepers. Such a copy does not vote:
 present      Alive or only suspected, in this node's view. A present member that can write is *able*.
 """
 
-from mesh.base.manifest import Manifest
+from gossamer.mesh.base.manifest import Manifest
 
 MANIFEST = Manifest(
     needs=("storage",),

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import NamedTuple
 
-from mesh.core.extension import Context
+from gossamer.mesh.core.extension import Context
 
 BATCH_MAX = 256  # records; a keeper needs about 10 ms for them
 RUNNING_MAX = 6 * BATCH_MAX  # three keepers can be ordered in six ways

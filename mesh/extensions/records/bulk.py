@@ -12,12 +12,23 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.fingerprints import pack
-from mesh.extensions.records.keeper import BULK_MIN, Keeper
-from mesh.extensions.records.log import NONCE_BITS, Answers, extended, is_majority, members_with, next_ballot
-from mesh.extensions.records.wire import DIFFERENT, OUT_OF_STEP, Answer, Code, Config, Header, Many, Phase, Survey, Tail
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.fingerprints import pack
+from gossamer.mesh.extensions.records.keeper import BULK_MIN, Keeper
+from gossamer.mesh.extensions.records.log import NONCE_BITS, Answers, extended, is_majority, members_with, next_ballot
+from gossamer.mesh.extensions.records.wire import (
+    DIFFERENT,
+    OUT_OF_STEP,
+    Answer,
+    Code,
+    Config,
+    Header,
+    Many,
+    Phase,
+    Survey,
+    Tail,
+)
 
 IN_STEP_S = (0.0, 0.05, 0.2, 0.5, 1.0)  # before each try, while a change of keepers is on its way to some copies
 BUSY_S = (2.0, 4.0)  # further pauses if many are left, since treating them alone would slow a busy keeper even more

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.records.departure import Departure
-from mesh.extensions.records.fingerprints import Fingerprint, content_sum, digest, unpack
-from mesh.extensions.records.store import RecordStore
-from mesh.extensions.records.wire import (
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.records.departure import Departure
+from gossamer.mesh.extensions.records.fingerprints import Fingerprint, content_sum, digest, unpack
+from gossamer.mesh.extensions.records.store import RecordStore
+from gossamer.mesh.extensions.records.wire import (
     DIFFERENT,
     OUT_OF_STEP,
     Answer,

@@ -10,11 +10,11 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh.base import placement
-from mesh.base.errors import Closed, StorageFault
-from mesh.core.extension import Context
-from mesh.state.store import Store
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base import placement
+from gossamer.mesh.base.errors import Closed, StorageFault
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.state.store import Store
+from gossamer.transport.identity import NodeId
 
 SUCCESSORS_KEY = "heirs"
 SUCCESSORS_MAX = 8  # as many as ``Answer.successors`` can carry

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
-from mesh.extensions.records.log import Answers, best_of, code_of, copies_in, is_majority
-from mesh.extensions.records.members import COPIES, Members
-from mesh.extensions.records.wire import Answer, Code, Config, KeeperRequest, Read, encode, id_of
-from mesh.extensions.storage.batcher import LINGER_S, Batcher
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
+from gossamer.mesh.extensions.records.log import Answers, best_of, code_of, copies_in, is_majority
+from gossamer.mesh.extensions.records.members import COPIES, Members
+from gossamer.mesh.extensions.records.wire import Answer, Code, Config, KeeperRequest, Read, encode, id_of
+from gossamer.mesh.extensions.storage.batcher import LINGER_S, Batcher
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import resolve_if_pending
 
 GRACE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
 JITTER_S = 0.003  # round trips that differ by less count as equal; a guess

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from mesh.base.errors import Closed
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.log import Answers
-from mesh.extensions.records.wire import Code, Time
-from mesh.extensions.storage.clock_steps import StoredSteps
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.log import Answers
+from gossamer.mesh.extensions.records.wire import Code, Time
+from gossamer.mesh.extensions.storage.clock_steps import StoredSteps
+from gossamer.transport.identity import NodeId
 
 CLOCKS = 5  # clocks that are compared, this node's included
 FRESH_MS = 2000  # the others' clocks are asked again after this long

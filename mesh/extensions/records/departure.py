@@ -7,11 +7,11 @@ many it leaves at once, so that their number does not prolong its stop.
 
 from __future__ import annotations
 
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.log import members_with
-from mesh.extensions.records.members import COPIES
-from mesh.extensions.records.store import RecordStore
-from mesh.extensions.records.wire import Code, Config, Stays
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.log import members_with
+from gossamer.mesh.extensions.records.members import COPIES
+from gossamer.mesh.extensions.records.store import RecordStore
+from gossamer.mesh.extensions.records.wire import Code, Config, Stays
 
 AWAITED_MAX = 200  # open records; their change takes about a tenth of a second
 

@@ -7,13 +7,13 @@ import logging
 from collections.abc import Collection
 from contextlib import suppress
 
-from mesh.base.errors import Closed
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.events import TaskDuplicated
-from mesh.extensions.records.log import members_with
-from mesh.extensions.records.wire import Code, Find, id_of
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.events import TaskDuplicated
+from gossamer.mesh.extensions.records.log import members_with
+from gossamer.mesh.extensions.records.wire import Code, Find, id_of
+from gossamer.transport.upkeep import Upkeep
 
 UNCHECKED_MAX = 10_000  # past it the oldest is not checked
 AT_ONCE = 200  # records that are checked at the same time

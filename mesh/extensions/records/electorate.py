@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from mesh.core.extension import Context
-from mesh.extensions.records.members import COPIES
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.members import COPIES
 
 ABSENT_S = 300.0  # seconds of running time; a guess that outlasts a reboot, and the staggered start of a site
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from mesh.base.errors import MeshError
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.transport.identity import NodeId
 
 __all__ = ["NoQuorum"]
 

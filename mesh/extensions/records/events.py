@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mesh.protocol.facts import Fact
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.transport.identity import NodeId
 
 __all__ = ["MajorityOverridden", "TaskDuplicated", "TasksEvicted"]
 

@@ -6,18 +6,18 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.base.errors import Closed, StorageFault
-from mesh.core.extension import Context, Extension, StoredItem
-from mesh.core.metrics import EMPTY
-from mesh.core.restore_extension import RestoreExtension, Wait
-from mesh.extensions.records import bystander
-from mesh.extensions.records.task_names import ASK, NOTICES, STORE
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import Closed, StorageFault
+from gossamer.mesh.core.extension import Context, Extension, StoredItem
+from gossamer.mesh.core.metrics import EMPTY
+from gossamer.mesh.core.restore_extension import RestoreExtension, Wait
+from gossamer.mesh.extensions.records import bystander
+from gossamer.mesh.extensions.records.task_names import ASK, NOTICES, STORE
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
 
 if TYPE_CHECKING:
-    from mesh.extensions.records.keeper import Keeper
-    from mesh.extensions.records.records import Records
+    from gossamer.mesh.extensions.records.keeper import Keeper
+    from gossamer.mesh.extensions.records.records import Records
 
 
 class RecordUser(Protocol):
@@ -93,7 +93,7 @@ class RecordsExtension(Extension):
     def records(self) -> Records:
         """Raises ``Closed``."""
         if self._records is None:
-            from mesh.extensions.records.records import Records
+            from gossamer.mesh.extensions.records.records import Records
 
             self._records = Records(self.context, self._has_old, self._runs_tasks)
             self._stop_following = self._records.on_change.add(self._on_first_record)
@@ -128,7 +128,7 @@ class RecordsExtension(Extension):
     def _describe_held(self) -> Wait | None:
         if self._records is None:
             return None
-        from mesh.extensions.records.restored import has_ended
+        from gossamer.mesh.extensions.records.restored import has_ended
 
         headers = [row.header for row in self._records.keeper.store.open.values() if row.header.is_restored]
         count = sum(self.context.id in header.config.voters and not has_ended(header) for header in headers)

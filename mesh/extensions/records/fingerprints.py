@@ -12,7 +12,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 from zlib import crc32
 
-from mesh.extensions.records.wire import Header, Term, encode
+from gossamer.mesh.extensions.records.wire import Header, Term, encode
 
 DIGEST_BYTES = 7  # it is compared with the digests of one record only
 _layout = struct.Struct(f">IB{DIGEST_BYTES}s")

@@ -16,12 +16,12 @@ from typing import NamedTuple
 import msgspec
 from msgspec import Struct
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.records.labels import label_of
-from mesh.extensions.records.wire import LINE_OVERHEAD_BYTES, Header, encode, id_of
-from mesh.extensions.storage.id_filter import IdFilter
-from mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
-from mesh.state.store import Store
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.records.labels import label_of
+from gossamer.mesh.extensions.records.wire import LINE_OVERHEAD_BYTES, Header, encode, id_of
+from gossamer.mesh.extensions.storage.id_filter import IdFilter
+from gossamer.mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
+from gossamer.mesh.state.store import Store
 
 PAGE = 256  # entries that are read in one turn of the event loop: about 1 ms
 RECORD_OVERHEAD_BYTES = 950  # on disk beside the lines and the head: header, index and SQLite's pages, as measured

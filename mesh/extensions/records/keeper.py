@@ -16,19 +16,19 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from mesh.base.errors import StorageFault
-from mesh.core.extension import JOIN_S, Context
-from mesh.extensions.records.bulk_answers import BulkAnswers
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.departure import Departure
-from mesh.extensions.records.index import FIRST
-from mesh.extensions.records.log import extended, refusal, truncated
-from mesh.extensions.records.restored import RestoredRows
-from mesh.extensions.records.store import RecordStore
-from mesh.extensions.records.survivor import Survivor
-from mesh.extensions.records.unique import shows_unused
-from mesh.extensions.records.watches import Watches
-from mesh.extensions.records.wire import (
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.core.extension import JOIN_S, Context
+from gossamer.mesh.extensions.records.bulk_answers import BulkAnswers
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.departure import Departure
+from gossamer.mesh.extensions.records.index import FIRST
+from gossamer.mesh.extensions.records.log import extended, refusal, truncated
+from gossamer.mesh.extensions.records.restored import RestoredRows
+from gossamer.mesh.extensions.records.store import RecordStore
+from gossamer.mesh.extensions.records.survivor import Survivor
+from gossamer.mesh.extensions.records.unique import shows_unused
+from gossamer.mesh.extensions.records.watches import Watches
+from gossamer.mesh.extensions.records.wire import (
     CREATED,
     FIND_NOTHING,
     LINE_OVERHEAD_BYTES,
@@ -62,9 +62,9 @@ from mesh.extensions.records.wire import (
     Withdraw,
     id_of,
 )
-from mesh.extensions.storage.clock_steps import KeeperClock
-from mesh.state.store import Store
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.storage.clock_steps import KeeperClock
+from gossamer.mesh.state.store import Store
+from gossamer.transport.identity import NodeId
 
 BULK_MIN = 32  # open records from which a keeper maintains them in batches
 FOUND_MAX = 4  # headers in the answer to a ``Find``

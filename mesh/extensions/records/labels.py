@@ -7,8 +7,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.extensions.records.task_names import id_of
-from mesh.extensions.records.wire import Number
+from gossamer.mesh.extensions.records.task_names import id_of
+from gossamer.mesh.extensions.records.wire import Number
 
 
 class Label(Struct, frozen=True, gc=False):

@@ -12,18 +12,18 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.base.errors import AnswerLost, MeshError, StorageFault
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.index import END, FIRST, PAGE, ended_ms_of, key_of
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.labels import Query, decode_query, label_of
-from mesh.extensions.records.log import copies_in, is_committed, is_obsolete, rank
-from mesh.extensions.records.restored import is_held
-from mesh.extensions.records.task_names import LIST
-from mesh.extensions.records.wire import FIND_NOTHING, Header, decode_headers, encode
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import AnswerLost, MeshError, StorageFault
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.index import END, FIRST, PAGE, ended_ms_of, key_of
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.labels import Query, decode_query, label_of
+from gossamer.mesh.extensions.records.log import copies_in, is_committed, is_obsolete, rank
+from gossamer.mesh.extensions.records.restored import is_held
+from gossamer.mesh.extensions.records.task_names import LIST
+from gossamer.mesh.extensions.records.wire import FIND_NOTHING, Header, decode_headers, encode
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
 
 LIST_BYTES = 64 << 10  # size of headers in one message
 HEADER_BYTES = 256  # an estimate, without the head

@@ -24,7 +24,7 @@ from typing import TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.extensions.records.wire import (
+from gossamer.mesh.extensions.records.wire import (
     CREATED,
     LINE_OVERHEAD_BYTES,
     PAGE_BYTES_MAX,

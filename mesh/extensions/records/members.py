@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
-from mesh.base import placement
-from mesh.core.extension import Context, Peer
-from mesh.extensions.records.log import is_majority, is_majority_of
-from mesh.extensions.records.wire import Config
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base import placement
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.extensions.records.log import is_majority, is_majority_of
+from gossamer.mesh.extensions.records.wire import Config
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import resolve_if_pending
 
 COPIES = 3
 MINORITY_S = 30.0  # a minority continues after the other keepers were silent for this long

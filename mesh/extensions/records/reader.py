@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.log import (
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.log import (
     Answers,
     best_of,
     code_of,
@@ -17,11 +17,11 @@ from mesh.extensions.records.log import (
     rank,
     same_log,
 )
-from mesh.extensions.records.restored import is_held
-from mesh.extensions.records.watches import Watches
-from mesh.extensions.records.wire import CREATED, Answer, Code, Header, Kind, Read, Term, Watch
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.records.restored import is_held
+from gossamer.mesh.extensions.records.watches import Watches
+from gossamer.mesh.extensions.records.wire import CREATED, Answer, Code, Header, Kind, Read, Term, Watch
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from gossamer.transport.identity import NodeId
 
 _NO_ANSWER = Answer(Code.REFUSED)
 

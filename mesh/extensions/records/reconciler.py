@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.events import TaskDuplicated
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.log import (
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.events import TaskDuplicated
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.log import (
     Answers,
     best_of,
     code_of,
@@ -24,8 +24,8 @@ from mesh.extensions.records.log import (
     rank,
     same_log,
 )
-from mesh.extensions.records.restored import may_release
-from mesh.extensions.records.wire import CREATED, Answer, Code, Fetch, Header, Read, Resume, Row
+from gossamer.mesh.extensions.records.restored import may_release
+from gossamer.mesh.extensions.records.wire import CREATED, Answer, Code, Fetch, Header, Read, Resume, Row
 
 ABANDONED_S = 60.0  # a record whose creator has not sent its last lines is kept for this long
 SILENT_TRIES = 3  # a keeper that is present and does not answer delays the verification for this many rounds

@@ -12,18 +12,18 @@ from typing import NamedTuple
 from msgspec import DecodeError
 from msgspec.structs import replace
 
-from mesh.base.callbacks import Callbacks
-from mesh.base.errors import Closed, StorageFault, ValueRefused
-from mesh.core.extension import JOIN_S, Context
-from mesh.extensions.records.bystander import SUCCESSORS_MAX
-from mesh.extensions.records.client import NOT_SENT, Client
-from mesh.extensions.records.clock import SharedClock
-from mesh.extensions.records.duplicates import DuplicateCheck
-from mesh.extensions.records.electorate import awaited
-from mesh.extensions.records.errors import NoQuorum, NotWritten
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.listing import Listing
-from mesh.extensions.records.log import (
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.base.errors import Closed, StorageFault, ValueRefused
+from gossamer.mesh.core.extension import JOIN_S, Context
+from gossamer.mesh.extensions.records.bystander import SUCCESSORS_MAX
+from gossamer.mesh.extensions.records.client import NOT_SENT, Client
+from gossamer.mesh.extensions.records.clock import SharedClock
+from gossamer.mesh.extensions.records.duplicates import DuplicateCheck
+from gossamer.mesh.extensions.records.electorate import awaited
+from gossamer.mesh.extensions.records.errors import NoQuorum, NotWritten
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.listing import Listing
+from gossamer.mesh.extensions.records.log import (
     LACKING,
     NONCE_BITS,
     Answers,
@@ -38,14 +38,14 @@ from mesh.extensions.records.log import (
     rank,
     stamp_of,
 )
-from mesh.extensions.records.members import COPIES, Members
-from mesh.extensions.records.reader import RecordReader
-from mesh.extensions.records.repair import Repair
-from mesh.extensions.records.rights import WRITE_RECORDS
-from mesh.extensions.records.task_names import ASK, NOTICES, STORE
-from mesh.extensions.records.unique import create_in_turn
-from mesh.extensions.records.watches import Watches
-from mesh.extensions.records.wire import (
+from gossamer.mesh.extensions.records.members import COPIES, Members
+from gossamer.mesh.extensions.records.reader import RecordReader
+from gossamer.mesh.extensions.records.repair import Repair
+from gossamer.mesh.extensions.records.rights import WRITE_RECORDS
+from gossamer.mesh.extensions.records.task_names import ASK, NOTICES, STORE
+from gossamer.mesh.extensions.records.unique import create_in_turn
+from gossamer.mesh.extensions.records.watches import Watches
+from gossamer.mesh.extensions.records.wire import (
     CREATED,
     FIND_NOTHING,
     NOTES_BYTES_MAX,
@@ -72,13 +72,13 @@ from mesh.extensions.records.wire import (
     encode,
     needs_answers,
 )
-from mesh.extensions.records.writer import RecordWriter
-from mesh.extensions.storage.batcher import Batcher, encode_reply
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.messaging.content.received import Request
-from mesh.transport.backoff import Backoff
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.extensions.records.writer import RecordWriter
+from gossamer.mesh.extensions.storage.batcher import Batcher, encode_reply
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 PLACED_MS = 4000  # a client waits longer than this for a silent member before it turns to another

@@ -17,10 +17,10 @@ import struct
 from contextlib import suppress
 from zlib import crc32
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.records.log import NONCE_BITS, stamp_of
-from mesh.extensions.records.wire import CREATED, Header, id_of
-from mesh.state.store import Store
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.records.log import NONCE_BITS, stamp_of
+from gossamer.mesh.extensions.records.wire import CREATED, Header, id_of
+from gossamer.mesh.state.store import Store
 
 BUCKETS = 1024
 STAMP_MAX = (1 << 64) - 1

@@ -15,29 +15,29 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.core.hand_over import Round, fate, hand_over
-from mesh.extensions.records.batches import Batches, Job
-from mesh.extensions.records.bulk import Bulk, Outcome
-from mesh.extensions.records.bystander import SUCCESSORS_MAX
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.clock import SharedClock
-from mesh.extensions.records.electorate import ABSENT_S
-from mesh.extensions.records.events import MajorityOverridden
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.log import NONCE_BITS, extended, next_ballot, provisional_term
-from mesh.extensions.records.members import REPLACE_S
-from mesh.extensions.records.reconciler import Reconciler
-from mesh.extensions.records.retention import Retention
-from mesh.extensions.records.sealed import SealedRecords
-from mesh.extensions.records.watches import Watches
-from mesh.extensions.records.wire import Config, Header, Kind, Line, Row, Term, encode, regular_term
-from mesh.extensions.records.writer import RecordWriter
-from mesh.extensions.storage.batcher import ANSWERED_S
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep, next_of
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.hand_over import Round, fate, hand_over
+from gossamer.mesh.extensions.records.batches import Batches, Job
+from gossamer.mesh.extensions.records.bulk import Bulk, Outcome
+from gossamer.mesh.extensions.records.bystander import SUCCESSORS_MAX
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.clock import SharedClock
+from gossamer.mesh.extensions.records.electorate import ABSENT_S
+from gossamer.mesh.extensions.records.events import MajorityOverridden
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.log import NONCE_BITS, extended, next_ballot, provisional_term
+from gossamer.mesh.extensions.records.members import REPLACE_S
+from gossamer.mesh.extensions.records.reconciler import Reconciler
+from gossamer.mesh.extensions.records.retention import Retention
+from gossamer.mesh.extensions.records.sealed import SealedRecords
+from gossamer.mesh.extensions.records.watches import Watches
+from gossamer.mesh.extensions.records.wire import Config, Header, Kind, Line, Row, Term, encode, regular_term
+from gossamer.mesh.extensions.records.writer import RecordWriter
+from gossamer.mesh.extensions.storage.batcher import ANSWERED_S
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep, next_of
 
 TICK_S = 2.0
 FROZEN_S = 2 * TICK_S  # a longer time between two ticks means that the process was suspended
@@ -79,7 +79,7 @@ class Repair:
         self._batches = Batches(context, self._repair_batch)
         self._departure = keeper.departure
         self._sealed = SealedRecords(context, client, keeper)
-        self.retention = Retention(context, keeper)
+        self.retention: Retention = Retention(context, keeper)
 
         # By key, further members to compare with. None means no comparison, and only a change of keepers.
         self._queue: dict[str, tuple[bytes, ...] | None] = {}

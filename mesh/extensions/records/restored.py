@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from mesh.extensions.records.labels import label_of
-from mesh.extensions.records.log import next_ballot
-from mesh.extensions.records.wire import Config, Header, Row, encode
+from gossamer.mesh.extensions.records.labels import label_of
+from gossamer.mesh.extensions.records.log import next_ballot
+from gossamer.mesh.extensions.records.wire import Config, Header, Row, encode
 
 
 class _StoredRow(Row, frozen=True):

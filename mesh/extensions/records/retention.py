@@ -7,13 +7,13 @@ import logging
 from contextlib import suppress
 from math import inf
 
-from mesh.base.errors import StorageFault
-from mesh.base.setting_names import how_to_set
-from mesh.core.extension import Context
-from mesh.extensions.records.events import TasksEvicted
-from mesh.extensions.records.index import TIME_MAX, ended_ms_of, key_of
-from mesh.extensions.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.base.setting_names import how_to_set
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.events import TasksEvicted
+from gossamer.mesh.extensions.records.index import TIME_MAX, ended_ms_of, key_of
+from gossamer.mesh.extensions.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
+from gossamer.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 2.0
 EVICTED_PER_TURN = 64  # evictions per iteration of the event loop

@@ -15,15 +15,15 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.index import END, FIRST, PAGE, IndexEntry, key_of
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.log import code_of, members_with
-from mesh.extensions.records.wire import Code, Config, Lacks, Offer, Row, Stays
-from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.index import END, FIRST, PAGE, IndexEntry, key_of
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.log import code_of, members_with
+from gossamer.mesh.extensions.records.wire import Code, Config, Lacks, Offer, Row, Stays
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 2.0
 OTHERS_BEGIN_S = 10.0  # keepers other than the coordinator begin to sweep this long after members changed

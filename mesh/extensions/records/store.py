@@ -17,16 +17,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.records.bystander import SUCCESSORS_KEY
-from mesh.extensions.records.fingerprints import key_sum
-from mesh.extensions.records.index import SealedIndex, entry_of, key_of
-from mesh.extensions.records.removals import Removals
-from mesh.extensions.records.restored import RestoredRows
-from mesh.extensions.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
-from mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
-from mesh.state.store import Store
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.records.bystander import SUCCESSORS_KEY
+from gossamer.mesh.extensions.records.fingerprints import key_sum
+from gossamer.mesh.extensions.records.index import SealedIndex, entry_of, key_of
+from gossamer.mesh.extensions.records.removals import Removals
+from gossamer.mesh.extensions.records.restored import RestoredRows
+from gossamer.mesh.extensions.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
+from gossamer.mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
+from gossamer.mesh.state.store import Store
+from gossamer.transport.bounded_dict import BoundedDict
 
 # Up to both of these limits a record is one value on disk, which each change writes anew.
 SMALL_LINES = 8

@@ -17,14 +17,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mesh.base.errors import Closed
-from mesh.core.extension import Context
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.electorate import electors, silent_max
-from mesh.extensions.records.store import RecordStore
-from mesh.extensions.records.wire import FIND_NOTHING, Answer
-from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.electorate import electors, silent_max
+from gossamer.mesh.extensions.records.store import RecordStore
+from gossamer.mesh.extensions.records.wire import FIND_NOTHING, Answer
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.upkeep import Upkeep
 
 AGAIN_S = 0.5  # the first pause between comparisons; a change of members ends every pause
 AGAIN_MAX_S = 60.0

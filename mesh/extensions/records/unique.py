@@ -13,9 +13,9 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.log import code_of, extended
-from mesh.extensions.records.wire import Answer, Code, Config, Create, Find, Header, Line, Place, Withdraw
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.log import code_of, extended
+from gossamer.mesh.extensions.records.wire import Answer, Code, Config, Create, Find, Header, Line, Place, Withdraw
 
 
 def shows_unused(found: Answer) -> bool:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.base.errors import Closed
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.wire import Changed, Row, Watch
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.wire import Changed, Row, Watch
+from gossamer.transport.bounded_dict import BoundedDict
 
 WATCHED_MAX = 100_000  # records that other nodes watch here; past it the oldest watch is dropped
 

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from random import Random
 
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.errors import NotWritten
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.log import (
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.errors import NotWritten
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.log import (
     FIRST_TERM,
     LACKING,
     NONCE_BITS,
@@ -25,9 +25,9 @@ from mesh.extensions.records.log import (
     pages,
     provisional_term,
 )
-from mesh.extensions.records.reader import RecordReader
-from mesh.extensions.records.watches import Watches
-from mesh.extensions.records.wire import (
+from gossamer.mesh.extensions.records.reader import RecordReader
+from gossamer.mesh.extensions.records.watches import Watches
+from gossamer.mesh.extensions.records.wire import (
     Append,
     Claim,
     Code,

@@ -16,10 +16,10 @@ from typing import Any, Self
 import aiohttp
 import msgspec
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.registries.registry import DEFAULT_NAME, Registry, RegistryEntry
-from mesh.transport.address import join_address, split_address
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.registries.registry import DEFAULT_NAME, Registry, RegistryEntry
+from gossamer.transport.address import join_address, split_address
 
 PORT = 8500
 TLS_PORT = 8501

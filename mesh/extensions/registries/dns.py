@@ -7,12 +7,12 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.connections.drivers import load
-from mesh.extensions.registries.registry import Registry, RegistryEntry
-from mesh.transport.address import DEFAULT_PORT, join_address
-from mesh.transport.network.host_names import NAMES
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.connections.drivers import load
+from gossamer.mesh.extensions.registries.registry import Registry, RegistryEntry
+from gossamer.transport.address import DEFAULT_PORT, join_address
+from gossamer.transport.network.host_names import NAMES
 
 DNS_PORT = 53
 FORM = "Write dns://NAME:PORT, and to ask a server of your choice add ?server=IP:PORT"
@@ -41,7 +41,9 @@ class DnsRegistry(Registry):
         [(self._name, self._port)] = name.addresses(DEFAULT_PORT, at_most=1)
         self._resolve: Callable[[str], Awaitable[list[str]]] = _ask_system
         if servers:
-            self._resolve = partial(load("mesh.extensions.registries.dns_server:ask[dns]", "dns://…?server="), servers)
+            self._resolve = partial(
+                load("gossamer.mesh.extensions.registries.dns_server:ask[dns]", "dns://…?server="), servers
+            )
 
     async def entries(self) -> Sequence[RegistryEntry]:
         if not (hosts := await self._resolve(self._name)):

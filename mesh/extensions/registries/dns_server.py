@@ -10,7 +10,7 @@ from dns.exception import DNSException
 from dns.nameserver import Do53Nameserver
 from dns.resolver import NXDOMAIN, NoAnswer
 
-from mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.adapter_errors import AdapterError
 
 LIFETIME_S = 4.0  # timeout of one query, including retries
 

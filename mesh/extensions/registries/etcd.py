@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum
-from mesh.extensions.consensus.etcd.cluster import Call, Cluster
-from mesh.extensions.consensus.etcd.messages import Failure, GrantReply, RangeReply, RenewalReply, Reply
-from mesh.extensions.consensus.etcd.url import EtcdUrl
-from mesh.extensions.registries.registry import ENTRIES_MAX, Registry, RegistryEntry, from_json, to_json
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum
+from gossamer.mesh.extensions.consensus.etcd.cluster import Call, Cluster
+from gossamer.mesh.extensions.consensus.etcd.messages import Failure, GrantReply, RangeReply, RenewalReply, Reply
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.mesh.extensions.registries.registry import ENTRIES_MAX, Registry, RegistryEntry, from_json, to_json
 
 R = TypeVar("R", bound=Reply)
 

@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context, Extension
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.connections.extension import AdaptersExtension
-from mesh.extensions.registries.listing import Listing
-from mesh.extensions.registries.registry import Registry, RegistryEntry, ttl_of
-from mesh.extensions.registries.source import HINTS_MAX, KIND, Source
-from mesh.transport.backoff import pause_after
-from mesh.transport.base import Hint, Timer
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.connections.extension import AdaptersExtension
+from gossamer.mesh.extensions.registries.listing import Listing
+from gossamer.mesh.extensions.registries.registry import Registry, RegistryEntry, ttl_of
+from gossamer.mesh.extensions.registries.source import HINTS_MAX, KIND, Source
+from gossamer.transport.backoff import pause_after
+from gossamer.transport.base import Hint, Timer
 
 FIRST_PAUSE_S = 0.25  # doubled up to a third of the time to live: nodes that start together appear within moments
 ROUND_S = 15.0  # timeout for one announcement and one listing

@@ -7,11 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
-from mesh.extensions.registries.registry import ENTRIES_MAX, RegistryEntry
-from mesh.transport.address import split_address
-from mesh.transport.base import Hint
-from mesh.transport.dialing.candidates import ADDRESSES_MAX
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.registries.registry import ENTRIES_MAX, RegistryEntry
+from gossamer.transport.address import split_address
+from gossamer.transport.base import Hint
+from gossamer.transport.dialing.candidates import ADDRESSES_MAX
+from gossamer.transport.identity import NodeId
 
 SOURCE = "registry"
 

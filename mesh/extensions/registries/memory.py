@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from mesh.extensions.registries.registry import Registry, RegistryEntry
+from gossamer.mesh.extensions.registries.registry import Registry, RegistryEntry
 
 __all__ = ["MemoryRegistry"]
 

@@ -9,8 +9,8 @@ from typing import Self
 
 import msgspec
 
-from mesh.base.urls.url import Url
-from mesh.extensions.connections.drivers import Drivers
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.connections.drivers import Drivers
 
 __all__ = ["Registry", "RegistryEntry", "register_registry"]
 
@@ -67,10 +67,10 @@ class Registry:
 REGISTRIES = Drivers[Registry](
     "registry",
     {
-        "consul": "mesh.extensions.registries.consul:ConsulRegistry",
-        "dns": "mesh.extensions.registries.dns:DnsRegistry",
-        "etcd": "mesh.extensions.registries.etcd:EtcdRegistry",
-        "zookeeper": "mesh.extensions.registries.zookeeper:ZooKeeperRegistry[zookeeper]",
+        "consul": "gossamer.mesh.extensions.registries.consul:ConsulRegistry",
+        "dns": "gossamer.mesh.extensions.registries.dns:DnsRegistry",
+        "etcd": "gossamer.mesh.extensions.registries.etcd:EtcdRegistry",
+        "zookeeper": "gossamer.mesh.extensions.registries.zookeeper:ZooKeeperRegistry[zookeeper]",
     },
 )
 

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.connections.supervisor import Supervisor
-from mesh.extensions.registries.listing import Listing
-from mesh.extensions.registries.registry import REGISTRIES, Registry, ttl_of
-from mesh.transport.base import Env, Hint
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.connections.supervisor import Supervisor
+from gossamer.mesh.extensions.registries.listing import Listing
+from gossamer.mesh.extensions.registries.registry import REGISTRIES, Registry, ttl_of
+from gossamer.transport.base import Env, Hint
 
 KIND = REGISTRIES.kind
 LOOK_UP_S = 5.0  # half of a client's default timeout
@@ -48,7 +48,7 @@ class Source:
 
     async def keep_looking_up(self, env: Env, mesh: str, dial: Callable[[Hint], None]) -> None:
         """Pass the nodes of ``mesh`` to ``dial`` until cancelled. The extension reports errors when it starts."""
-        from mesh.transport.system_env import SystemEnv
+        from gossamer.transport.system_env import SystemEnv
 
         rng = env.rng("look-up")
         while True:

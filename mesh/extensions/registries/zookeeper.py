@@ -12,11 +12,11 @@ from kazoo.exceptions import NoAuthError, NoNodeError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import make_digest_acl
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.connections.supervisor import CHECK_SERVER
-from mesh.extensions.connections.worker import Worker
-from mesh.extensions.registries.registry import (
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.connections.supervisor import CHECK_SERVER
+from gossamer.mesh.extensions.connections.worker import Worker
+from gossamer.mesh.extensions.registries.registry import (
     DEFAULT_NAME,
     ENTRIES_MAX,
     Registry,
@@ -25,7 +25,7 @@ from mesh.extensions.registries.registry import (
     to_json,
     ttl_of,
 )
-from mesh.transport.address import join_address
+from gossamer.transport.address import join_address
 
 T = TypeVar("T")
 

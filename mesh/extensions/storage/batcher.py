@@ -11,10 +11,10 @@ from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from mesh.base.errors import Busy, Closed, HandlerFailed, MeshError, RequestTimeout
-from mesh.core.extension import Context
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import Busy, Closed, HandlerFailed, MeshError, RequestTimeout
+from gossamer.mesh.core.extension import Context
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId
 
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
 WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a request fails with ``Busy`` at once

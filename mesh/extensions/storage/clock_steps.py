@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import msgspec
 
-from mesh.base.clock_steps import ClockHistory, ClockSteps
-from mesh.base.errors import StorageFault
-from mesh.core.extension import Context
+from gossamer.mesh.base.clock_steps import ClockHistory, ClockSteps
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.core.extension import Context
 
 TABLE = "clocks"
 

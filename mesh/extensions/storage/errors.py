@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crdt.core.root_errors import MayHaveHappened
-from mesh.base.errors import MeshError, names_of
-from mesh.base.setting_names import how_to_set
-from mesh.transport.identity import NodeId
+from gossamer.crdt.core.root_errors import MayHaveHappened
+from gossamer.mesh.base.errors import MeshError, names_of
+from gossamer.mesh.base.setting_names import how_to_set
+from gossamer.transport.identity import NodeId
 
 __all__ = [
     "BlobDamaged",

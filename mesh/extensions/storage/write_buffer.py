@@ -7,9 +7,9 @@ import logging
 from collections.abc import Awaitable, Callable, ItemsView
 from typing import Any
 
-from mesh.base.errors import StorageFault
-from mesh.state.store import Store
-from mesh.transport.tasks import resolve_if_pending, settle_if_pending
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.state.store import Store
+from gossamer.transport.tasks import resolve_if_pending, settle_if_pending
 
 COMMIT_BYTES_MAX = 768 << 10  # a store takes 1 MiB at once
 SPARE_BYTES = 160  # size of a change without its value: its key

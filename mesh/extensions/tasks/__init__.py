@@ -6,7 +6,7 @@ the outcome of each step (``execution``). After a crash the next owner replays t
 ``once`` is a step that runs at most once. A slot is one unit of an agent's concurrency limit. Start with ``engine``.
 """
 
-from mesh.base.manifest import CommandEntry, Manifest
+from gossamer.mesh.base.manifest import CommandEntry, Manifest
 
 MANIFEST = Manifest(
     needs=("audit", "storage", "blobs", "records", "agents", "consensus"),

@@ -13,22 +13,22 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.base.durations import to_seconds
-from mesh.control.client.connection import Connection
-from mesh.extensions.agents.client import agents_of
-from mesh.extensions.records.errors import NoQuorum, NotWritten
-from mesh.extensions.tasks.api.handle import PATIENCE_S, TaskHandle
-from mesh.extensions.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Command, JournalEntry, decode, encode
-from mesh.extensions.tasks.journal.interface import Source
-from mesh.extensions.tasks.journal.large_values import large_of
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
-from mesh.extensions.tasks.scheduling.reasons import Reasons
-from mesh.extensions.tasks.store.listing import TaskList, TaskSummary
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.extensions.agents.client import agents_of
+from gossamer.mesh.extensions.records.errors import NoQuorum, NotWritten
+from gossamer.mesh.extensions.tasks.api.handle import PATIENCE_S, TaskHandle
+from gossamer.mesh.extensions.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import Command, JournalEntry, decode, encode
+from gossamer.mesh.extensions.tasks.journal.interface import Source
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
+from gossamer.mesh.extensions.tasks.scheduling.reasons import Reasons
+from gossamer.mesh.extensions.tasks.store.listing import TaskList, TaskSummary
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId
 
 PLANS_MAX, PLAN_AGAIN_S = 16, 0.1  # for one task, with growing pauses: as long in all as a node tries
 

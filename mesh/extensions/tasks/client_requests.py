@@ -13,20 +13,20 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import astuple
 
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
-from mesh.core.node import CoreNode
-from mesh.extensions.tasks.api.handle import source_of
-from mesh.extensions.tasks.control import task_need
-from mesh.extensions.tasks.engine import Engine
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Command, decode, encode
-from mesh.extensions.tasks.journal.history import History
-from mesh.extensions.tasks.journal.interface import Source
-from mesh.extensions.tasks.journal.submission import Plan, Submission
-from mesh.extensions.tasks.store.record_source import RecordSource
-from mesh.trust.policy import Need
-from mesh.trust.statements import Access
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.tasks.api.handle import source_of
+from gossamer.mesh.extensions.tasks.control import task_need
+from gossamer.mesh.extensions.tasks.engine import Engine
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import Command, decode, encode
+from gossamer.mesh.extensions.tasks.journal.history import History
+from gossamer.mesh.extensions.tasks.journal.interface import Source
+from gossamer.mesh.extensions.tasks.journal.submission import Plan, Submission
+from gossamer.mesh.extensions.tasks.store.record_source import RecordSource
+from gossamer.mesh.trust.policy import Need
+from gossamer.mesh.trust.statements import Access
 
 READERS_MAX = 50_000  # across all clients of a member; the least recently used is dropped
 PART_BYTES = 1 << 20  # how much of a large value one message carries

@@ -14,29 +14,29 @@ from typing import Annotated, Any, Literal, Protocol, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Priority
-from mesh.core.extension import UNKNOWN_MEMBERS
-from mesh.core.membership import Member
-from mesh.core.node import CoreNode
-from mesh.extensions.records.rights import WRITE_RECORDS
-from mesh.extensions.tasks.api.handle import TaskHandle, signal_untyped
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.advice import advice_on
-from mesh.extensions.tasks.journal.entries import Asked, StepFailed
-from mesh.extensions.tasks.journal.errors import TaskOver, UnknownTask
-from mesh.extensions.tasks.journal.head import State
-from mesh.extensions.tasks.journal.status import Status, TaskEvent
-from mesh.extensions.tasks.journal.timeline import TimelineEntry
-from mesh.extensions.tasks.journal.wire import RUNNING, RunningStep
-from mesh.extensions.tasks.lookup import Tasks, find_task
-from mesh.extensions.tasks.rights import READ_TASKS
-from mesh.extensions.tasks.store.listing import TaskSummary
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import cancel_and_wait
-from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import Need
-from mesh.trust.statements import Access
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Priority
+from gossamer.mesh.core.extension import UNKNOWN_MEMBERS
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.records.rights import WRITE_RECORDS
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, signal_untyped
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.advice import advice_on
+from gossamer.mesh.extensions.tasks.journal.entries import Asked, StepFailed
+from gossamer.mesh.extensions.tasks.journal.errors import TaskOver, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.head import State
+from gossamer.mesh.extensions.tasks.journal.status import Status, TaskEvent
+from gossamer.mesh.extensions.tasks.journal.timeline import TimelineEntry
+from gossamer.mesh.extensions.tasks.journal.wire import RUNNING, RunningStep
+from gossamer.mesh.extensions.tasks.lookup import Tasks, find_task
+from gossamer.mesh.extensions.tasks.rights import READ_TASKS
+from gossamer.mesh.extensions.tasks.store.listing import TaskSummary
+from gossamer.mesh.trust.policy import Need
+from gossamer.mesh.trust.statements import Access
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import cancel_and_wait
+from gossamer.transport.upkeep import Upkeep
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 By: TypeAlias = Annotated[str, Meta(max_length=256)]

@@ -6,18 +6,18 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import Closed
-from mesh.core.extension import Context, Extension
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.records.task_names import FORWARD
-from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
-from mesh.messaging.content.received import Request
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.records.task_names import FORWARD
+from gossamer.mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.runner import Runner
-    from mesh.extensions.tasks.engine import Engine
-    from mesh.transport.identity import NodeId
+    from gossamer.mesh.extensions.agents.runner import Runner
+    from gossamer.mesh.extensions.tasks.engine import Engine
+    from gossamer.transport.identity import NodeId
 
 
 class TasksExtension(Extension):
@@ -54,7 +54,7 @@ class TasksExtension(Extension):
         return b""  # this node stops, as the asker sees soon
 
     async def on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
-        from mesh.extensions.tasks.store.forwarding import answer
+        from gossamer.mesh.extensions.tasks.store.forwarding import answer
 
         return await answer(self.context, self.engine, request.sender, request.body)
 
@@ -98,7 +98,7 @@ class TasksExtension(Extension):
     def engine(self) -> Engine:
         """The engine, which is imported and created at first use. Raises ``Closed``."""
         if self._engine is None:
-            from mesh.extensions.tasks.engine import Engine
+            from gossamer.mesh.extensions.tasks.engine import Engine
 
             context = self.context
             node = context.node

@@ -10,37 +10,37 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Extension
-from mesh.core.restore_extension import RestoreExtension
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.records.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE, RESTORED_AT, SCHEDULES
-from mesh.messaging.content.received import Request
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.restore_extension import RestoreExtension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.records.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE, RESTORED_AT, SCHEDULES
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.core.node import CoreNode
-    from mesh.extensions.agents.runner import Runner
-    from mesh.extensions.tasks.extension import TasksExtension
-    from mesh.transport.identity import NodeId
+    from gossamer.mesh.core.node import CoreNode
+    from gossamer.mesh.extensions.agents.runner import Runner
+    from gossamer.mesh.extensions.tasks.extension import TasksExtension
+    from gossamer.transport.identity import NodeId
 
 
 class TasksLoader(Extension):
     """Passes on what agents, records and other members ask of ``TasksExtension``."""
 
-    _loads = "mesh.extensions.tasks.extension"
+    _loads = "gossamer.mesh.extensions.tasks.extension"
     control = (
-        "mesh.extensions.tasks.control",
-        "mesh.extensions.tasks.client_requests",
-        "mesh.extensions.tasks.schedule_requests",
-        "mesh.extensions.tasks.page_requests",
+        "gossamer.mesh.extensions.tasks.control",
+        "gossamer.mesh.extensions.tasks.client_requests",
+        "gossamer.mesh.extensions.tasks.schedule_requests",
+        "gossamer.mesh.extensions.tasks.page_requests",
     )
     is_idle = True
     _node: CoreNode
 
     @cached_property
     def tasks(self) -> TasksExtension:
-        from mesh.extensions.tasks.extension import TasksExtension
+        from gossamer.mesh.extensions.tasks.extension import TasksExtension
 
         return TasksExtension.of(self._node)
 

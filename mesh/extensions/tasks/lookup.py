@@ -6,9 +6,9 @@ import re
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.extensions.tasks.api.handle import TaskHandle
-from mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
 
 ID_CHARS = 20  # length of a whole id
 CERTAIN_CHARS = 8  # a key does not match the beginning of an id by chance if it has this length

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlQuery, Limit
-from mesh.core.node import CoreNode
-from mesh.extensions.tasks.control import task_fields
-from mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.control_request import ControlQuery, Limit
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.tasks.control import task_fields
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
 
 
 class Questions(ControlQuery, frozen=True, tag="questions"):

@@ -6,17 +6,17 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlQuery
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.cron import Cron, when
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import Capability
-from mesh.extensions.agents.time_zones import zone_of
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.wire import id_of
-from mesh.extensions.tasks.scheduling.schedule import stored_runs
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.control_request import ControlQuery
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.cron import Cron, when
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.records import Capability
+from gossamer.mesh.extensions.agents.time_zones import zone_of
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.extensions.tasks.scheduling.schedule import stored_runs
 
 READ_S = 5.0  # for the last runs of all schedules
 READ_AT_ONCE = 16

@@ -7,18 +7,18 @@ import re
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 
-from mesh.base.errors import MeshError
-from mesh.base.span_tree import OPEN, TASK_ID, SpanRecord
-from mesh.core.control_request import NotSo
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.extensions.tasks.journal.spans import attributes_of, error_of, origin_of, place_of
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.lookup import find_task
-from mesh.messaging.content.spans import error_text, name_of
-from mesh.transport.base import MILLISECOND
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.span_tree import OPEN, TASK_ID, SpanRecord
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.mesh.extensions.tasks.journal.spans import attributes_of, error_of, origin_of, place_of
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.lookup import find_task
+from gossamer.mesh.messaging.content.spans import error_text, name_of
+from gossamer.transport.base import MILLISECOND
 
 READ_S = 3.0  # for all journals of one trace
 TASKS_MAX = 200  # journals that are read for one trace

@@ -1,6 +1,6 @@
 """Yjs rooms: documents that browsers edit over y-websocket, and that a space stores. Start with ``rooms.py``."""
 
-from mesh.base.manifest import Manifest
+from gossamer.mesh.base.manifest import Manifest
 
 MANIFEST = Manifest(
     needs=("http",),

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
-from mesh.extensions.yjs.wire import CloseCode, MessageTooLarge
-from mesh.transport.tasks import resolve_if_pending, start_later
+from gossamer.mesh.extensions.yjs.wire import CloseCode, MessageTooLarge
+from gossamer.transport.tasks import resolve_if_pending, start_later
 
 REASON_BYTES_MAX = 123  # limit for the reason in a close frame (RFC 6455, section 5.5)
 CLOSE_S = 2.0  # for a client to confirm the close (a guess)

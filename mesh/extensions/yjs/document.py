@@ -9,9 +9,9 @@ from typing import Any
 
 from pycrdt import Doc, Text, TransactionEvent, XmlText, get_update, merge_updates
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.yjs.outline import PAIR, Id, Outline, deletion_of, safe_to_split
-from mesh.extensions.yjs.wire import Decoder, InvalidMessage, decode_state_vector
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.yjs.outline import PAIR, Id, Outline, deletion_of, safe_to_split
+from gossamer.mesh.extensions.yjs.wire import Decoder, InvalidMessage, decode_state_vector
 
 log = escaping_logger("gossamer.yjs")
 

@@ -14,7 +14,7 @@ from itertools import groupby
 
 from pycrdt import write_message, write_var_uint
 
-from mesh.extensions.yjs.wire import Decoder, InvalidMessage
+from gossamer.mesh.extensions.yjs.wire import Decoder, InvalidMessage
 
 Id = tuple[int, int]  # a client and a clock
 Span = tuple[Id, Id]  # without its end

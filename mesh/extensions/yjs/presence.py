@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from mesh.extensions.yjs.wire import NULL, Awareness
+from gossamer.mesh.extensions.yjs.wire import NULL, Awareness
 
 OUTDATED_S = 30.0  # as in y-protocols, whose clients renew their state after half of that
 CLIENTS_MAX = 1024  # in one room, on all nodes together

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from pycrdt import TransactionEvent
 
-from crdt.core.root_errors import MeshError
-from mesh.extensions.yjs.document import Document
-from mesh.extensions.yjs.wire import InvalidMessage, decode_state_vector
+from gossamer.crdt.core.root_errors import MeshError
+from gossamer.mesh.extensions.yjs.document import Document
+from gossamer.mesh.extensions.yjs.wire import InvalidMessage, decode_state_vector
 
 
 class ProgramCopy:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mesh.core.extension import Extension
-from mesh.trust.policy import space_need
-from mesh.trust.statements import Access
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.trust.policy import space_need
+from gossamer.mesh.trust.statements import Access
 
 
 class RoomRights(Extension):

@@ -9,18 +9,18 @@ from typing import Any
 
 from pycrdt import Doc
 
-from crdt.core.root_errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.yjs import wire
-from mesh.extensions.yjs.connection import Connection
-from mesh.extensions.yjs.document import EMPTY, Document, has_insertions, merge
-from mesh.extensions.yjs.outline import Outline
-from mesh.extensions.yjs.presence import Presence
-from mesh.extensions.yjs.program_copy import ProgramCopy
-from mesh.extensions.yjs.update_log import CHUNK_BYTES, UpdateLog
-from mesh.extensions.yjs.wire import Awareness, CloseCode, InvalidMessage, Kind
-from mesh.state.space import Space
-from mesh.transport.tasks import start_later
+from gossamer.crdt.core.root_errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.yjs import wire
+from gossamer.mesh.extensions.yjs.connection import Connection
+from gossamer.mesh.extensions.yjs.document import EMPTY, Document, has_insertions, merge
+from gossamer.mesh.extensions.yjs.outline import Outline
+from gossamer.mesh.extensions.yjs.presence import Presence
+from gossamer.mesh.extensions.yjs.program_copy import ProgramCopy
+from gossamer.mesh.extensions.yjs.update_log import CHUNK_BYTES, UpdateLog
+from gossamer.mesh.extensions.yjs.wire import Awareness, CloseCode, InvalidMessage, Kind
+from gossamer.mesh.state.space import Space
+from gossamer.transport.tasks import start_later
 
 log = escaping_logger("gossamer.yjs")
 

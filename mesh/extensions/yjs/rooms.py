@@ -12,25 +12,25 @@ from typing import Any, Self
 from aiohttp import web
 from pycrdt import Doc
 
-from crdt.core.root_errors import MeshError, TryAgain
-from mesh.base.errors import AccessDenied, Closed
-from mesh.base.loggers import escaping_logger
-from mesh.base.waits import wait_for_event
-from mesh.core.node import CoreNode
-from mesh.extensions.http.refusal_log import RefusalLog
-from mesh.extensions.http.request_checks import Receive, Scope, Send
-from mesh.extensions.yjs.connection import CLOSE_S, Connection, Permit, Socket, close_socket
-from mesh.extensions.yjs.document import initial_update
-from mesh.extensions.yjs.limits import RoomLimits
-from mesh.extensions.yjs.rights import RoomRights
-from mesh.extensions.yjs.room import AUTHORS, Room
-from mesh.extensions.yjs.sockets import AiohttpSocket, AsgiSocket, RoomRequest, is_own_page, read_origins
-from mesh.extensions.yjs.update_log import PREFIX
-from mesh.extensions.yjs.wire import CloseCode, InvalidMessage
-from mesh.messaging.topics.pattern import check_topic
-from mesh.state.space import Space
-from mesh.transport.errors import Misuse
-from mesh.transport.tasks import start_later
+from gossamer.crdt.core.root_errors import MeshError, TryAgain
+from gossamer.mesh.base.errors import AccessDenied, Closed
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.http.refusal_log import RefusalLog
+from gossamer.mesh.extensions.http.request_checks import Receive, Scope, Send
+from gossamer.mesh.extensions.yjs.connection import CLOSE_S, Connection, Permit, Socket, close_socket
+from gossamer.mesh.extensions.yjs.document import initial_update
+from gossamer.mesh.extensions.yjs.limits import RoomLimits
+from gossamer.mesh.extensions.yjs.rights import RoomRights
+from gossamer.mesh.extensions.yjs.room import AUTHORS, Room
+from gossamer.mesh.extensions.yjs.sockets import AiohttpSocket, AsgiSocket, RoomRequest, is_own_page, read_origins
+from gossamer.mesh.extensions.yjs.update_log import PREFIX
+from gossamer.mesh.extensions.yjs.wire import CloseCode, InvalidMessage
+from gossamer.mesh.messaging.topics.pattern import check_topic
+from gossamer.mesh.state.space import Space
+from gossamer.transport.errors import Misuse
+from gossamer.transport.tasks import start_later
 
 log = escaping_logger("gossamer.yjs")
 

@@ -11,9 +11,9 @@ from urllib.parse import parse_qsl
 
 from aiohttp import WebSocketError, WSCloseCode, WSMsgType, web
 
-from mesh.extensions.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
-from mesh.extensions.http.request_checks import Receive, Scope, Send
-from mesh.extensions.yjs.wire import MessageTooLarge
+from gossamer.mesh.extensions.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
+from gossamer.mesh.extensions.http.request_checks import Receive, Scope, Send
+from gossamer.mesh.extensions.yjs.wire import MessageTooLarge
 
 HEARTBEAT_S = 60.0  # finds dead clients; their answer may queue behind a large document
 LINGER_S = 1.0  # for a client that is still sending to read the close frame, which a reset would discard (a guess)

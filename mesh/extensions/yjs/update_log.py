@@ -13,10 +13,10 @@ import hashlib
 from collections import defaultdict
 from contextlib import suppress
 
-from mesh.extensions.yjs.document import merge, without_deleted
-from mesh.extensions.yjs.outline import Outline, contain
-from mesh.extensions.yjs.wire import InvalidMessage
-from mesh.state.space import Space
+from gossamer.mesh.extensions.yjs.document import merge, without_deleted
+from gossamer.mesh.extensions.yjs.outline import Outline, contain
+from gossamer.mesh.extensions.yjs.wire import InvalidMessage
+from gossamer.mesh.state.space import Space
 
 PREFIX = "updates/"  # prefix of the key in the space
 CHUNK_BYTES = 200_000  # a value has at most 256 KiB

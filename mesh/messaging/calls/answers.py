@@ -14,12 +14,12 @@ from functools import partial
 
 import msgspec
 
-from mesh.messaging.calls.idempotency import WINDOW_NS, IdempotencyTable, Slot
-from mesh.messaging.durable.message import number_bytes
-from mesh.state.disk.journal import Journal, nothing
-from mesh.state.disk.other_records import Commit
-from mesh.transport.base import MILLISECOND, SECOND, Env, Storage, StorageFault, Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.calls.idempotency import WINDOW_NS, IdempotencyTable, Slot
+from gossamer.mesh.messaging.durable.message import number_bytes
+from gossamer.mesh.state.disk.journal import Journal, nothing
+from gossamer.mesh.state.disk.other_records import Commit
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Storage, StorageFault, Timer
+from gossamer.transport.identity import NodeId
 
 ANSWERS = "answers"
 # Forgotten answers are deleted from disk in batches: when there are DELETE_AT of them, or after DELETE_AFTER_NS. A

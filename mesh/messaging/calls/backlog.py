@@ -10,11 +10,11 @@ from collections import deque
 from contextvars import Context
 from typing import NamedTuple
 
-from mesh.messaging.calls.capacity import Capacity
-from mesh.messaging.calls.turns import Rank
-from mesh.messaging.content.metadata import read_envelope
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.calls.capacity import Capacity
+from gossamer.mesh.messaging.calls.turns import Rank
+from gossamer.mesh.messaging.content.metadata import read_envelope
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 
 MESSAGE_EXTRA = 256  # bytes of memory that a waiting message takes beside its body and metadata
 LOCAL_MESSAGE_EXTRA = 1024  # the same with its sender's context, which may hold a span

@@ -6,8 +6,8 @@ its node look unreachable for tasks, blobs and locks.
 
 from __future__ import annotations
 
-from mesh.messaging.content.shares import Shares
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.transport.identity import NodeId
 
 
 class Capacity:

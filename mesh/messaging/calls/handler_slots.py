@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from mesh.base.loggers import escaping_logger
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.transport.identity import NodeId
 
 _Queue: TypeAlias = deque[asyncio.Future[None]]
 

@@ -21,27 +21,27 @@ from math import inf
 from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
 
-from mesh.base.dispatch import Handled
-from mesh.base.errors import AccessDenied, Closed, MeshError
-from mesh.base.extensions import MANIFESTS
-from mesh.base.messages import Abandon, Reply, Send, StreamOpen
-from mesh.base.messages import Request as RequestMessage
-from mesh.base.rate_limits import RateLimits
-from mesh.base.retry_hints import LATE, rate_limit_s
-from mesh.base.tracebacks import WANTS_TRACEBACK, frames_of
-from mesh.messaging.calls.answers import AnswerStore
-from mesh.messaging.calls.backlog import Backlog, Waiting
-from mesh.messaging.calls.capacity import Capacity
-from mesh.messaging.calls.handler_slots import HandlerSlots
-from mesh.messaging.calls.idempotency import Slot
-from mesh.messaging.calls.intake import Intake
-from mesh.messaging.calls.overflow import Overflow
-from mesh.messaging.calls.registry import Registry
-from mesh.messaging.calls.stream_reader import ItemsOf
-from mesh.messaging.calls.turns import Rank, Turns
-from mesh.messaging.content.body import BodyRefused, encode_body
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.failures import (
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.errors import AccessDenied, Closed, MeshError
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.mesh.base.messages import Abandon, Reply, Send, StreamOpen
+from gossamer.mesh.base.messages import Request as RequestMessage
+from gossamer.mesh.base.rate_limits import RateLimits
+from gossamer.mesh.base.retry_hints import LATE, rate_limit_s
+from gossamer.mesh.base.tracebacks import WANTS_TRACEBACK, frames_of
+from gossamer.mesh.messaging.calls.answers import AnswerStore
+from gossamer.mesh.messaging.calls.backlog import Backlog, Waiting
+from gossamer.mesh.messaging.calls.capacity import Capacity
+from gossamer.mesh.messaging.calls.handler_slots import HandlerSlots
+from gossamer.mesh.messaging.calls.idempotency import Slot
+from gossamer.mesh.messaging.calls.intake import Intake
+from gossamer.mesh.messaging.calls.overflow import Overflow
+from gossamer.mesh.messaging.calls.registry import Registry
+from gossamer.mesh.messaging.calls.stream_reader import ItemsOf
+from gossamer.mesh.messaging.calls.turns import Rank, Turns
+from gossamer.mesh.messaging.content.body import BodyRefused, encode_body
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.failures import (
     BUSY,
     DENIED,
     DISK,
@@ -57,17 +57,17 @@ from mesh.messaging.content.failures import (
     shortened,
     with_hint,
 )
-from mesh.messaging.content.handler import Handler, OutOfTime
-from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
-from mesh.messaging.content.metadata import NOTHING, Context, read_about
-from mesh.messaging.content.received import Declined, Message, Request
-from mesh.messaging.content.shares import Shares
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, StorageFault
-from mesh.transport.codec import encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.content.handler import Handler, OutOfTime
+from gossamer.mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
+from gossamer.mesh.messaging.content.metadata import NOTHING, Context, read_about
+from gossamer.mesh.messaging.content.received import Declined, Message, Request
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import SECOND, Env, StorageFault
+from gossamer.transport.codec import encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 HANDLERS_MAX = 1024  # running at once for messages, and as many each for the program's and the mesh's requests
 OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers

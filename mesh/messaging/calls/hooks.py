@@ -10,13 +10,13 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
 
-from mesh.base import own_names
-from mesh.base.callbacks import Callback, Callbacks
-from mesh.messaging.content.metadata import Context, Trace
-from mesh.messaging.content.received import Message, Request
-from mesh.messaging.content.spans import Sending, Span, Spans
-from mesh.messaging.content.trace import Cause, handler_span, sender_span
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base import own_names
+from gossamer.mesh.base.callbacks import Callback, Callbacks
+from gossamer.mesh.messaging.content.metadata import Context, Trace
+from gossamer.mesh.messaging.content.received import Message, Request
+from gossamer.mesh.messaging.content.spans import Sending, Span, Spans
+from gossamer.mesh.messaging.content.trace import Cause, handler_span, sender_span
+from gossamer.transport.identity import NodeId
 
 OWN = "mesh/"  # the names of the requests of extensions begin with this
 CANCELLED = (asyncio.CancelledError, GeneratorExit)

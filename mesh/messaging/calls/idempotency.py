@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import NamedTuple, TypeAlias
 
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 
 # Beyond any of these three limits, the oldest answers are forgotten.
 ANSWERS_MAX = 4096

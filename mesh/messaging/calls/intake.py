@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from mesh.messaging.calls.registry import Registry
-from mesh.messaging.content.metadata import read_about
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.calls.registry import Registry
+from gossamer.mesh.messaging.content.metadata import read_about
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 
 class Intake:

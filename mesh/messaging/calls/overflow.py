@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.messages import Reply
-from mesh.messaging.content.drops import Drops, Tally
-from mesh.messaging.content.failures import BUSY
-from mesh.messaging.routing.link_losses import NOTICE
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import Env
-from mesh.transport.codec import decode_value, encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.messages import Reply
+from gossamer.mesh.messaging.content.drops import Drops, Tally
+from gossamer.mesh.messaging.content.failures import BUSY
+from gossamer.mesh.messaging.routing.link_losses import NOTICE
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import Env
+from gossamer.transport.codec import decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 log = escaping_logger("gossamer.node")
 

@@ -9,16 +9,16 @@ from inspect import unwrap
 from types import FunctionType
 from typing import Any
 
-from mesh.base.callbacks import Callbacks, write
-from mesh.base.errors import AccessDenied
-from mesh.base.extensions import MANIFESTS
-from mesh.messaging.calls.hooks import CallHooks
-from mesh.messaging.content.guard import Guard
-from mesh.messaging.content.handler import Handler
-from mesh.messaging.content.received import Message
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import request_need
-from mesh.trust.principal import Principal
+from gossamer.mesh.base.callbacks import Callbacks, write
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.mesh.messaging.calls.hooks import CallHooks
+from gossamer.mesh.messaging.content.guard import Guard
+from gossamer.mesh.messaging.content.handler import Handler
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.mesh.trust.policy import request_need
+from gossamer.mesh.trust.principal import Principal
+from gossamer.transport.identity import NodeId
 
 PROGRAM_REQUESTS = frozenset(name for manifest in MANIFESTS for name in manifest.program_requests)
 

@@ -10,22 +10,22 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Literal
 
-from mesh.base.dispatch import Handled
-from mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, NotReached, RequestTimeout
-from mesh.base.messages import Abandon, Reply, Send
-from mesh.base.messages import Request as RequestMessage
-from mesh.base.state_config import TURN_NS_MAX
-from mesh.base.waits import retry
-from mesh.messaging.calls.overflow import Overflow
-from mesh.messaging.content.failures import LOST, failure
-from mesh.messaging.routing.link_losses import NOTICE
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.codec import decode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
-from mesh.transport.runtime.deadlines import timeout_of
-from mesh.transport.tasks import settle_if_pending
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, NotReached, RequestTimeout
+from gossamer.mesh.base.messages import Abandon, Reply, Send
+from gossamer.mesh.base.messages import Request as RequestMessage
+from gossamer.mesh.base.state_config import TURN_NS_MAX
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.messaging.calls.overflow import Overflow
+from gossamer.mesh.messaging.content.failures import LOST, failure
+from gossamer.mesh.messaging.routing.link_losses import NOTICE
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.transport.base import SECOND, Env, Lane
+from gossamer.transport.codec import decode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
+from gossamer.transport.runtime.deadlines import timeout_of
+from gossamer.transport.tasks import settle_if_pending
 
 # The budget of a request is its timeout as it is sent to the handler. A request without a timeout gets this one.
 BUDGET_MS_MAX = 7 * 24 * 3600 * 1000

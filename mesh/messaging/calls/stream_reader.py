@@ -22,16 +22,16 @@ from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Any
 
-from mesh.base.dispatch import Handled
-from mesh.base.errors import AnswerLost, HandlerFailed, MeshError
-from mesh.base.messages import Request, StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
-from mesh.messaging.content.failures import failure
-from mesh.messaging.content.handler import Handler
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.transport.base import SECOND, Env, Lane, Timer
-from mesh.transport.codec import decode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.errors import AnswerLost, HandlerFailed, MeshError
+from gossamer.mesh.base.messages import Request, StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
+from gossamer.mesh.messaging.content.failures import failure
+from gossamer.mesh.messaging.content.handler import Handler
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.transport.base import SECOND, Env, Lane, Timer
+from gossamer.transport.codec import decode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 WINDOW_BYTES = 256 << 10  # size of items in flight to one reader; the last item may exceed it, so that any value fits
 ITEM_EXTRA = 64  # the credit that an item costs beside its body

@@ -15,18 +15,18 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from mesh.base.dispatch import Handled
-from mesh.base.error_texts import summary
-from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
-from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
-from mesh.messaging.calls.capacity import Capacity
-from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
-from mesh.messaging.calls.intake import Intake
-from mesh.messaging.calls.registry import Registry
-from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
-from mesh.messaging.content.body import encode_body
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.failures import (
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.error_texts import summary
+from gossamer.mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
+from gossamer.mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
+from gossamer.mesh.messaging.calls.capacity import Capacity
+from gossamer.mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
+from gossamer.mesh.messaging.calls.intake import Intake
+from gossamer.mesh.messaging.calls.registry import Registry
+from gossamer.mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
+from gossamer.mesh.messaging.content.body import encode_body
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.failures import (
     BUSY,
     DENIED,
     FAILED,
@@ -39,17 +39,17 @@ from mesh.messaging.content.failures import (
     shortened,
     with_hint,
 )
-from mesh.messaging.content.handler import Handler
-from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
-from mesh.messaging.content.metadata import NOTHING, read_about
-from mesh.messaging.content.received import Request, handling
-from mesh.messaging.content.shares import Shares
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, Lane, Timer
-from mesh.transport.codec import encode_value
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import unobserved_context
+from gossamer.mesh.messaging.content.handler import Handler
+from gossamer.mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
+from gossamer.mesh.messaging.content.metadata import NOTHING, read_about
+from gossamer.mesh.messaging.content.received import Request, handling
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import SECOND, Env, Lane, Timer
+from gossamer.transport.codec import encode_value
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import unobserved_context
 
 FEEDS_MAX = 1024  # generators that run at once; a further stream is answered "busy"
 OF_ONE_PEER_MAX = 512

@@ -13,11 +13,11 @@ import asyncio
 from bisect import bisect_left
 from typing import TypeAlias
 
-from mesh.messaging.content.handler_tasks import SLICE_NS
-from mesh.messaging.content.shares import Shares
-from mesh.transport.base import Env
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.messaging.content.handler_tasks import SLICE_NS
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.transport.base import Env
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import resolve_if_pending
 
 # A position, and the serial number of the admission. They differ only for a message that has overtaken others.
 Rank: TypeAlias = tuple[int, int]

@@ -19,14 +19,14 @@ from functools import partial
 from itertools import count, islice
 from typing import Any, TypeVar, cast, get_args, get_origin
 
-from crdt.core.array_parts import array_header
-from crdt.core.value import pack_unchecked
-from mesh.base.bodies import as_type, check_type, encode_typed
-from mesh.base.errors import HandlerFailed
-from mesh.messaging.content.received import Encoded, Message, Request
-from mesh.transport.codec import decode_value, encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.crdt.core.array_parts import array_header
+from gossamer.crdt.core.value import pack_unchecked
+from gossamer.mesh.base.bodies import as_type, check_type, encode_typed
+from gossamer.mesh.base.errors import HandlerFailed
+from gossamer.mesh.messaging.content.received import Encoded, Message, Request
+from gossamer.transport.codec import decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 T = TypeVar("T")
 

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from mesh.protocol.facts import Dropped, Fact
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, Timer
+from gossamer.mesh.protocol.facts import Dropped, Fact
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import SECOND, Env, Timer
 
 K = TypeVar("K", bound=str | bytes)
 

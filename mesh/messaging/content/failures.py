@@ -7,10 +7,10 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from mesh.base import durations
-from mesh.base.callbacks import write
-from mesh.base.error_texts import leaves, summary
-from mesh.base.errors import (
+from gossamer.mesh.base import durations
+from gossamer.mesh.base.callbacks import write
+from gossamer.mesh.base.error_texts import leaves, summary
+from gossamer.mesh.base.errors import (
     AccessDenied,
     AnswerLost,
     BacklogFull,
@@ -22,17 +22,17 @@ from mesh.base.errors import (
     SpaceReadOnly,
     StorageFailed,
 )
-from mesh.base.loggers import FIELDS
-from mesh.base.retry_hints import FATAL, LATE, NO_MODULE, is_fatal, rate_limit_s
-from mesh.base.tracebacks import FRAMES_MAX, TRACEBACK_HEADING
-from mesh.messaging.content.body import BodyRefused
-from mesh.messaging.content.handler import OutOfTime
-from mesh.messaging.content.metadata import Context
-from mesh.messaging.content.spans import Span
-from mesh.protocol.reasons import DropReason
-from mesh.transport.codec import decode_value, encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.loggers import FIELDS
+from gossamer.mesh.base.retry_hints import FATAL, LATE, NO_MODULE, is_fatal, rate_limit_s
+from gossamer.mesh.base.tracebacks import FRAMES_MAX, TRACEBACK_HEADING
+from gossamer.mesh.messaging.content.body import BodyRefused
+from gossamer.mesh.messaging.content.handler import OutOfTime
+from gossamer.mesh.messaging.content.metadata import Context
+from gossamer.mesh.messaging.content.spans import Span
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.codec import decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 log = logging.getLogger("gossamer")
 

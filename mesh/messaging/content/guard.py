@@ -16,14 +16,14 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import TypeAlias
 
-from mesh.base.errors import AccessDenied
-from mesh.protocol.facts import Fact, RightDenied
-from mesh.transport.base import SECOND, Env, Timer
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import PRESUMED_REVOKED, Need, topic_need
-from mesh.trust.principal import Principal
-from mesh.trust.statements import ROLES
-from mesh.trust.trust import Invitee, Trust
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.protocol.facts import Fact, RightDenied
+from gossamer.mesh.trust.policy import PRESUMED_REVOKED, Need, topic_need
+from gossamer.mesh.trust.principal import Principal
+from gossamer.mesh.trust.statements import ROLES
+from gossamer.mesh.trust.trust import Invitee, Trust
+from gossamer.transport.base import SECOND, Env, Timer
+from gossamer.transport.identity import NodeId
 
 Who: TypeAlias = NodeId | str
 """The key of a member or a client, or the name under which a gateway or the page knows its caller."""

@@ -8,8 +8,9 @@ from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from mesh.base.messages import TEXT_CHARS_MAX
-from mesh.messaging.content.body import BodyType
+from gossamer.mesh.base.messages import TEXT_CHARS_MAX
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.messaging.content.body import BodyType
 
 MessageHandler = Callable[[Any], object]  # a plain or async function
 RequestHandler = Callable[[Any], object]  # a plain or async function, or an async generator
@@ -65,7 +66,7 @@ class Handler:
 def _body_type(function: Callable[[Any], Any]) -> BodyType:
     if not isinstance(function, MethodType) or not isinstance(function.__func__, FunctionType):
         return _inspect(function)
-    if not str(function.__module__).startswith("mesh."):  # the types of a program may be defined or registered anew
+    if not is_own_code(function.__module__):  # the types of a program may be defined or registered anew
         return _inspect(function)
     if function.__func__ not in _METHOD_BODIES:
         _METHOD_BODIES[function.__func__] = _inspect(function)

@@ -20,11 +20,11 @@ from contextvars import Context, copy_context
 from math import inf
 from typing import Any
 
-from mesh.messaging.content.handler import CancelledInside, OutOfTime
-from mesh.messaging.content.received import Message, Request, at_work, handling
-from mesh.transport.base import MILLISECOND, SECOND, Env, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.runtime.deadlines import Limit, timeout_of
+from gossamer.mesh.messaging.content.handler import CancelledInside, OutOfTime
+from gossamer.mesh.messaging.content.received import Message, Request, at_work, handling
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.runtime.deadlines import Limit, timeout_of
 
 CLEAN_UP_NS = 60 * SECOND  # guess: longer than closing a connection or rolling back a transaction takes
 # For this long, handlers begin without a turn of the loop. A peer is suspected 300 ms after an unanswered probe.

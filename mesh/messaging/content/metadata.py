@@ -22,10 +22,10 @@ from typing import Annotated, Any, Literal, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from mesh.base.errors import ChainTooLong
-from mesh.base.messages import ABOUT_BYTES_MAX
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import KEY_BYTES, NodeId
+from gossamer.mesh.base.errors import ChainTooLong
+from gossamer.mesh.base.messages import ABOUT_BYTES_MAX
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import KEY_BYTES, NodeId
 
 CHAIN_MAX = 16  # nodes in ``by``; a longer chain is most likely a cycle of handlers that call each other
 KEY_CHARS_MAX = 128

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Generic, Literal, TypeVar
 
-from mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, WithMetadata
-from mesh.transport.identity import NodeId
-from mesh.trust.principal import Principal
+from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, WithMetadata
+from gossamer.mesh.trust.principal import Principal
+from gossamer.transport.identity import NodeId
 
 T = TypeVar("T")
 

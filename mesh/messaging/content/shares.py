@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 
 class Shares:

@@ -20,11 +20,11 @@ from typing import Any, NamedTuple, Protocol, Self
 
 import msgspec
 
-from mesh.base.error_texts import summary
-from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace
-from mesh.messaging.content.received import handling
-from mesh.messaging.content.span_buffer import SpanBuffer
-from mesh.transport.base import SECOND
+from gossamer.mesh.base.error_texts import summary
+from gossamer.mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace
+from gossamer.mesh.messaging.content.received import handling
+from gossamer.mesh.messaging.content.span_buffer import SpanBuffer
+from gossamer.transport.base import SECOND
 
 NAME_CHARS_MAX = 200  # length of a subject
 TEXT_CHARS_MAX = 300  # length of an error

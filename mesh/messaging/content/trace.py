@@ -5,10 +5,10 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Protocol, TypeAlias
 
-from mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, check_key
-from mesh.messaging.content.received import Forwarded, handling
-from mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, check_key
+from gossamer.mesh.messaging.content.received import Forwarded, handling
+from gossamer.mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
+from gossamer.transport.identity import NodeId
 
 
 class Arrived(Protocol):

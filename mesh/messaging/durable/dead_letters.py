@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.durable.message import DEAD, DeadLetter, DurableMessage, decode_body, decode_message, number_bytes
-from mesh.protocol.facts import Fact, MessageDeadLettered
-from mesh.protocol.reasons import DropReason
-from mesh.state.disk.journal import Journal, nothing
-from mesh.transport.base import KeyRange, Storage
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.durable.message import (
+    DEAD,
+    DeadLetter,
+    DurableMessage,
+    decode_body,
+    decode_message,
+    number_bytes,
+)
+from gossamer.mesh.protocol.facts import Fact, MessageDeadLettered
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.disk.journal import Journal, nothing
+from gossamer.transport.base import KeyRange, Storage
+from gossamer.transport.identity import NodeId
 
 BATCH_MAX = 256  # dead letters in one commit
 

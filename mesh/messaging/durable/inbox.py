@@ -18,12 +18,12 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Protocol
 
-from mesh.base.dispatch import Handled
-from mesh.base.messages import Post, Receipt
-from mesh.messaging.content.failures import BUSY, DISK, HandlerFault
-from mesh.messaging.content.handler_tasks import SLICE_NS, HandlerTask, HandlerTasks, has_set_variables
-from mesh.messaging.content.shares import Shares
-from mesh.messaging.durable.message import (
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import Post, Receipt
+from gossamer.mesh.messaging.content.failures import BUSY, DISK, HandlerFault
+from gossamer.mesh.messaging.content.handler_tasks import SLICE_NS, HandlerTask, HandlerTasks, has_set_variables
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.mesh.messaging.durable.message import (
     INBOX,
     MESSAGE_EXTRA,
     NUMBER_BYTES,
@@ -32,11 +32,11 @@ from mesh.messaging.durable.message import (
     number_bytes,
     read_inbox_key,
 )
-from mesh.messaging.durable.outbox import WINDOW_MESSAGES
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.state.disk.other_records import Commit
-from mesh.transport.base import MILLISECOND, Env, KeyRange, Storage, StorageFault
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.durable.outbox import WINDOW_MESSAGES
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.state.disk.other_records import Commit
+from gossamer.transport.base import MILLISECOND, Env, KeyRange, Storage, StorageFault
+from gossamer.transport.identity import NodeId
 
 QUEUE_MAX = 4 * WINDOW_MESSAGES  # messages of one sender that wait for the handler; a correct sender stays below it
 BYTES_MAX = 32 << 20  # size of the waiting messages of all senders; one sender may use half

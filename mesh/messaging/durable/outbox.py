@@ -22,17 +22,17 @@ from typing import Protocol
 
 import msgspec
 
-from mesh.base.clock_steps import ClockHistory, ClockSteps
-from mesh.base.dispatch import Handled
-from mesh.base.errors import MemberGone, NoSuchLetter, OutboxFull, StorageFailed
-from mesh.base.messages import Post, Receipt
-from mesh.base.uptime import uptime_ms
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.failures import BUSY, NO_HANDLER
-from mesh.messaging.content.shares import Shares
-from mesh.messaging.durable.dead_letters import DeadLetterQueue, dead_range
-from mesh.messaging.durable.message import (
+from gossamer.mesh.base.clock_steps import ClockHistory, ClockSteps
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.errors import MemberGone, NoSuchLetter, OutboxFull, StorageFailed
+from gossamer.mesh.base.messages import Post, Receipt
+from gossamer.mesh.base.uptime import uptime_ms
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.failures import BUSY, NO_HANDLER
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.mesh.messaging.durable.dead_letters import DeadLetterQueue, dead_range
+from gossamer.mesh.messaging.durable.message import (
     LIFE_BYTES,
     OUTBOX,
     DurableMessage,
@@ -42,14 +42,14 @@ from mesh.messaging.durable.message import (
     decode_message,
     number_bytes,
 )
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.protocol.reasons import DropReason
-from mesh.state.disk.journal import Journal, nothing
-from mesh.transport.backoff import FULL_JITTER, pause_after
-from mesh.transport.base import MILLISECOND, SECOND, Env, KeyRange, Storage, StorageFault, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.tasks import resolve_if_pending, settle_if_pending, unobserved_context
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.disk.journal import Journal, nothing
+from gossamer.transport.backoff import FULL_JITTER, pause_after
+from gossamer.transport.base import MILLISECOND, SECOND, Env, KeyRange, Storage, StorageFault, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import resolve_if_pending, settle_if_pending, unobserved_context
+from gossamer.transport.upkeep import UpkeepCall
 
 WINDOW_MESSAGES = 256  # in flight to one receiver, whose queue holds four times as many
 WINDOW_BYTES = 1 << 20  # size of their bodies

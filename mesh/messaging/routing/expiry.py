@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from mesh.messaging.content.drops import Drops
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, Env, Lane, Link, Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import MILLISECOND, Env, Lane, Link, Timer
+from gossamer.transport.identity import NodeId
 
 SWEEP_NS = 100 * MILLISECOND  # between searches
 LANES = (Lane.DIRECT, Lane.SYNC)  # the lanes that carry messages to one node

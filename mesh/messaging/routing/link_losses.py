@@ -10,17 +10,17 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.messages import Reply, Send
-from mesh.base.wire import decode, encode
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.failures import LOST
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import Lane
-from mesh.transport.codec import decode_value, encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
-from mesh.transport.link import EstablishedLink
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.messages import Reply, Send
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.failures import LOST
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import Lane
+from gossamer.transport.codec import decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
+from gossamer.transport.link import EstablishedLink
 
 NOTICE = 0  # the number of a ``Reply`` that counts messages. No request has it, so members of protocol 4 ignore it
 

@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeAlias
 
-from mesh.base.callbacks import Callbacks
-from mesh.base.dispatch import Handled
-from mesh.base.messages import Probe, Release, Retain
-from mesh.base.wire import encode
-from mesh.protocol.effects import CloseLink, Send
-from mesh.protocol.link_cache import TICK_NS, LinkCache
-from mesh.transport.base import SECOND, Env, Lane, Timer
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import Probe, Release, Retain
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol.effects import CloseLink, Send
+from gossamer.mesh.protocol.link_cache import TICK_NS, LinkCache
+from gossamer.transport.base import SECOND, Env, Lane, Timer
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import UpkeepCall
 
 DIAL_WAIT_NS = SECOND // 2  # until messages are relayed instead; a dial takes 20 ms on a LAN
 EXTENSIONS_MAX = 5  # how often that wait is extended, while the dial makes progress or this node is overloaded

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 
-from mesh.base.messages import LinkMessage, Request, Send, StreamOpen
-from mesh.transport.base import Env
-from mesh.transport.tasks import unobserved_context
+from gossamer.mesh.base.messages import LinkMessage, Request, Send, StreamOpen
+from gossamer.transport.base import Env
+from gossamer.transport.tasks import unobserved_context
 
 BYTES_MAX = 4 << 20  # waiting at once, as on a lane of a link
 MESSAGE_EXTRA = 256  # bytes of memory a waiting message costs beside its body

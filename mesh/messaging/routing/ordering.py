@@ -12,12 +12,12 @@ from heapq import heappop, heappush
 
 from msgspec import Struct, field
 
-from mesh.base.dispatch import Handled
-from mesh.base.messages import NumberedSend, Send
-from mesh.messaging.content.drops import Drops
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import NumberedSend, Send
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
+from gossamer.transport.identity import NodeId
 
 NUMBERED_NS = 30 * SECOND  # numbering ends when the last relayed message is this old: it has arrived or is lost (guess)
 GAP_NS = SECOND  # how long a message waits for earlier ones, while none of them arrives (guess)

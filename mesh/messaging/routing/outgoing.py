@@ -11,25 +11,35 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import product
 
-from mesh.base.dispatch import Handler
-from mesh.base.errors import Closed, NotReached
-from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, Fragment, LinkMessage, Reply, Request, Send, StreamItem
-from mesh.base.wire import decode, encode
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.routing.expiry import ExpiryQueue
-from mesh.messaging.routing.link_losses import LinkLosses
-from mesh.messaging.routing.link_on_demand import LinkOnDemand
-from mesh.messaging.routing.loopback import Loopback
-from mesh.messaging.routing.ordering import Numbering
-from mesh.messaging.routing.relay import Relay, Repaired, Tracked
-from mesh.messaging.routing.retransmission import Retransmission
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.frame import is_signed_frame
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.dispatch import Handler
+from gossamer.mesh.base.errors import Closed, NotReached
+from gossamer.mesh.base.messages import (
+    Abandon,
+    Arrivals,
+    ArrivalsAsk,
+    Fragment,
+    LinkMessage,
+    Reply,
+    Request,
+    Send,
+    StreamItem,
+)
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.routing.expiry import ExpiryQueue
+from gossamer.mesh.messaging.routing.link_losses import LinkLosses
+from gossamer.mesh.messaging.routing.link_on_demand import LinkOnDemand
+from gossamer.mesh.messaging.routing.loopback import Loopback
+from gossamer.mesh.messaging.routing.ordering import Numbering
+from gossamer.mesh.messaging.routing.relay import Relay, Repaired, Tracked
+from gossamer.mesh.messaging.routing.retransmission import Retransmission
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import SECOND, Env, Lane
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.frame import is_signed_frame
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.tasks import resolve_if_pending
 
 TAKEN_OVER_MAX = 256  # frames of a closed link that are relayed instead; encrypting them takes 20 ms
 FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at once it would hold up the probes (guess)

@@ -26,7 +26,7 @@ import nacl.bindings as sodium
 import nacl.exceptions
 from msgspec.structs import replace
 
-from mesh.base.messages import (
+from gossamer.mesh.base.messages import (
     BOX_BYTES_MAX,
     Arrivals,
     Fragment,
@@ -38,14 +38,14 @@ from mesh.base.messages import (
     StreamItem,
     StreamOpen,
 )
-from mesh.base.wire import KindUnknown, decode, encode, with_hops
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.routing.expiry import ExpiryQueue
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, Env, Lane, Link
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.errors import PeerFault
-from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
+from gossamer.mesh.base.wire import KindUnknown, decode, encode, with_hops
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.routing.expiry import ExpiryQueue
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import MILLISECOND, Env, Lane, Link
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.identity import Identity, Mesh, NodeId, signed_bytes
 
 PATH_HOPS_MAX = 16  # the most that the wire allows: a remembered path may be far from the shortest
 HOPS_MAX = 8  # hop limit of a flood: ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12

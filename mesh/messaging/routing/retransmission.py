@@ -21,13 +21,13 @@ from typing import Protocol, TypeAlias
 
 from msgspec import Struct, field
 
-from mesh.base.dispatch import Handled
-from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Fragment, Reply, Request, Send, StreamItem
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.routing.relay import ATTEMPT, Relay, Tracked
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Fragment, Reply, Request, Send, StreamItem
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.routing.relay import ATTEMPT, Relay, Tracked
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
+from gossamer.transport.identity import NodeId
 
 TICK_NS = 250 * MILLISECOND  # silence is counted in ticks, so a node that was frozen does not blame the other
 CALLS_TICKS = 8  # between polls about open requests, and at most between unanswered ones (2 s)

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from mesh.base.dispatch import Handled
-from mesh.base.messages import FRAGMENT_BYTES, Fragment, LinkMessage
-from mesh.base.wire import encode
-from mesh.messaging.routing.outgoing import TRACKED_BYTES_MIN, Outgoing
-from mesh.transport.base import MILLISECOND, Env, Lane, Link, Timer
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId, fingerprint
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import FRAGMENT_BYTES, Fragment, LinkMessage
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.messaging.routing.outgoing import TRACKED_BYTES_MIN, Outgoing
+from gossamer.transport.base import MILLISECOND, Env, Lane, Link, Timer
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId, fingerprint
 
 PERIOD_NS = 20 * MILLISECOND
 PERIOD_BYTES = 256 << 10  # relayed to one member in a period: 13 MB/s (guess)

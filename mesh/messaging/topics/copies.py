@@ -11,14 +11,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
-from mesh.messaging.topics.direct_sender import BATCH_BYTES, OFFER_NS, Reach
-from mesh.messaging.topics.pattern import Pattern
-from mesh.messaging.topics.segments import topics_in
-from mesh.messaging.topics.subscribers import Subscribers
-from mesh.transport.base import Env, Lane, Timer
-from mesh.transport.frame import SignedFrame, parse
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from gossamer.mesh.messaging.topics.direct_sender import BATCH_BYTES, OFFER_NS, Reach
+from gossamer.mesh.messaging.topics.pattern import Pattern
+from gossamer.mesh.messaging.topics.segments import topics_in
+from gossamer.mesh.messaging.topics.subscribers import Subscribers
+from gossamer.transport.base import Env, Lane, Timer
+from gossamer.transport.frame import SignedFrame, parse
+from gossamer.transport.identity import NodeId, Origin
 
 LOGS_MAX = 256  # beyond that, the copies of the log that has been quiet longest are dropped
 COPY_EXTRA = 512  # bytes of memory that a copy costs beside its frame (guess)

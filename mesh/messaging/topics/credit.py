@@ -25,20 +25,20 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 
-from mesh.base.errors import Closed
-from mesh.base.loggers import escaping_logger
-from mesh.base.messages import TopicCredit, TopicCreditAsk
-from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
-from mesh.messaging.topics.pattern import Pattern
-from mesh.messaging.topics.publisher import Publisher
-from mesh.messaging.topics.readers import TopicReaders
-from mesh.messaging.topics.subscribers import Subscribers
-from mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, ENTRY_BYTES
-from mesh.messaging.topics.topiclog import TOPICS, TopicLogs
-from mesh.protocol.effects import slot_of
-from mesh.protocol.members import DOWN, Member
-from mesh.transport.base import MILLISECOND, SECOND, Env
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.messages import TopicCredit, TopicCreditAsk
+from gossamer.mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
+from gossamer.mesh.messaging.topics.pattern import Pattern
+from gossamer.mesh.messaging.topics.publisher import Publisher
+from gossamer.mesh.messaging.topics.readers import TopicReaders
+from gossamer.mesh.messaging.topics.subscribers import Subscribers
+from gossamer.mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, ENTRY_BYTES
+from gossamer.mesh.messaging.topics.topiclog import TOPICS, TopicLogs
+from gossamer.mesh.protocol.effects import slot_of
+from gossamer.mesh.protocol.members import DOWN, Member
+from gossamer.transport.base import MILLISECOND, SECOND, Env
+from gossamer.transport.identity import NodeId
 
 AUDIENCE_MAX = 32  # other members that are asked for credit, since each may need a link on demand
 VALID_NS = SECOND  # an older answer may lack a subscription that has opened since

@@ -14,17 +14,17 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
-from mesh.messaging.topics.direct_sender import OFFER_NS, Reach
-from mesh.messaging.topics.readers import TopicReaders
-from mesh.messaging.topics.segments import DIRECT, first_item, topics_in
-from mesh.messaging.topics.subscribers import Subscribers
-from mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs
-from mesh.messaging.topics.window import Window
-from mesh.protocol.effects import Slot
-from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.frame import SignedFrame, parse
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from gossamer.mesh.messaging.topics.direct_sender import OFFER_NS, Reach
+from gossamer.mesh.messaging.topics.readers import TopicReaders
+from gossamer.mesh.messaging.topics.segments import DIRECT, first_item, topics_in
+from gossamer.mesh.messaging.topics.subscribers import Subscribers
+from gossamer.mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs
+from gossamer.mesh.messaging.topics.window import Window
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.transport.base import SECOND, Env, Lane
+from gossamer.transport.frame import SignedFrame, parse
+from gossamer.transport.identity import NodeId, Origin
 
 CLOCK_MAX = (1 << 63) - 1  # on the wire
 SUPPLIERS_MAX = 256  # members whose copies are accepted at one time; the others offer theirs again

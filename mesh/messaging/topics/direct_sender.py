@@ -23,21 +23,28 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
-from mesh.base.waits import Progress
-from mesh.messaging.routing.tunnel import Tunnel
-from mesh.messaging.topics.pattern import Pattern
-from mesh.messaging.topics.publisher import Outlet
-from mesh.messaging.topics.segments import DIRECT, PAUSE_NS, SUMMARISES, DirectSegments, topics_of, with_summary
-from mesh.messaging.topics.subscribers import Subscribers
-from mesh.messaging.topics.topiclog import TopicLogs
-from mesh.messaging.topics.window import Window
-from mesh.protocol.joining import Joining
-from mesh.protocol.members import LEFT, MemberTable
-from mesh.state.holders.directory import Directory
-from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
-from mesh.transport.frame import SignedFrame, parse, span_of
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from gossamer.mesh.base.waits import Progress
+from gossamer.mesh.messaging.routing.tunnel import Tunnel
+from gossamer.mesh.messaging.topics.pattern import Pattern
+from gossamer.mesh.messaging.topics.publisher import Outlet
+from gossamer.mesh.messaging.topics.segments import (
+    DIRECT,
+    PAUSE_NS,
+    SUMMARISES,
+    DirectSegments,
+    topics_of,
+    with_summary,
+)
+from gossamer.mesh.messaging.topics.subscribers import Subscribers
+from gossamer.mesh.messaging.topics.topiclog import TopicLogs
+from gossamer.mesh.messaging.topics.window import Window
+from gossamer.mesh.protocol.joining import Joining
+from gossamer.mesh.protocol.members import LEFT, MemberTable
+from gossamer.mesh.state.holders.directory import Directory
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
+from gossamer.transport.frame import SignedFrame, parse, span_of
+from gossamer.transport.identity import NodeId
 
 DIRECT_ABOVE = 20  # other members that must be online; in a smaller mesh the overlay costs little more
 # The publisher sends each frame once for each follower. With more followers than this, or than half of the other

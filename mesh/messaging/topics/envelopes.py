@@ -18,12 +18,12 @@ import msgspec
 import nacl.bindings as sodium
 import nacl.exceptions
 
-from mesh.base.errors import ValueRefused
-from mesh.messaging.topics.pattern import ONE, Pattern
-from mesh.transport.base import FRAME_BYTES_MAX, Env
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.trust.privacy import Insiders, may_read, of_topic
-from mesh.trust.trust import Trust
+from gossamer.mesh.base.errors import ValueRefused
+from gossamer.mesh.messaging.topics.pattern import ONE, Pattern
+from gossamer.mesh.trust.privacy import Insiders, may_read, of_topic
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.base import FRAME_BYTES_MAX, Env
+from gossamer.transport.identity import Identity, Mesh, NodeId
 
 SEALED = ".sealed"  # appended to the namespace, it gives the topic that outsiders see
 PURPOSE = b"topic"

@@ -12,15 +12,15 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Generic
 
-from crdt import Set
-from mesh.base.errors import Closed, MeshError, SpaceReadOnly
-from mesh.base.type_variables import Result
-from mesh.messaging.topics.pattern import check_topic
-from mesh.messaging.topics.subscription import Subscription, TopicMessage
-from mesh.state.replica.watch import Watch
-from mesh.state.spaces import Spaces
-from mesh.transport.base import SECOND, Env, Timer
-from mesh.transport.identity import KEY_BYTES, NodeId
+from gossamer.crdt import Set
+from gossamer.mesh.base.errors import Closed, MeshError, SpaceReadOnly
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.messaging.topics.pattern import check_topic
+from gossamer.mesh.messaging.topics.subscription import Subscription, TopicMessage
+from gossamer.mesh.state.replica.watch import Watch
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.transport.base import SECOND, Env, Timer
+from gossamer.transport.identity import KEY_BYTES, NodeId
 
 SPACE = "groups"
 AGAIN_S = 1.0  # before a failed write is retried

@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 from typing import Literal, Protocol
 
-from mesh.base.errors import Closed, PublishFull
-from mesh.messaging.config import MessagingConfig
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, Env, Lane, Timer
-from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, seal
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.errors import Closed, PublishFull
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import MILLISECOND, Env, Lane, Timer
+from gossamer.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, seal
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.tasks import resolve_if_pending
 
 ITEM_EXTRA = 64  # bytes of memory a waiting item costs beside its own
 STAMP_BITS = 16  # bits of a timestamp below its milliseconds, as in spaces

@@ -10,17 +10,17 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import AccessDenied
-from mesh.base.messages import PATTERNS_MAX
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.guard import Guard
-from mesh.messaging.topics.envelopes import Envelopes
-from mesh.messaging.topics.pattern import ANY, Pattern
-from mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, Chunk, ReceivedItem, Subscription
-from mesh.protocol.reasons import DropReason
-from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.base.messages import PATTERNS_MAX
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.guard import Guard
+from gossamer.mesh.messaging.topics.envelopes import Envelopes
+from gossamer.mesh.messaging.topics.pattern import ANY, Pattern
+from gossamer.mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, Chunk, ReceivedItem, Subscription
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import NodeId
 
 ROUTES_MAX = 4096  # topics whose subscriptions are cached; beyond that, the cache is cleared
 

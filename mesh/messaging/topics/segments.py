@@ -14,11 +14,11 @@ from typing import Annotated, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from mesh.base.messages import SEQ, TEXT
-from mesh.messaging.topics.pattern import Pattern
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.frame import SignedFrame
+from gossamer.mesh.base.messages import SEQ, TEXT
+from gossamer.mesh.messaging.topics.pattern import Pattern
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.frame import SignedFrame
 
 DIRECT = 1 << 15  # the frame goes to subscribers only
 SUMMARISES = 1 << 14  # the frame follows a direct segment, and has its summary

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from mesh.messaging.topics.pattern import Pattern
-from mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
-from mesh.protocol.members import MemberTable
-from mesh.state.holders.directory import Directory
-from mesh.transport.base import SECOND, Env, Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.topics.pattern import Pattern
+from gossamer.mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
+from gossamer.mesh.protocol.members import MemberTable
+from gossamer.mesh.state.holders.directory import Directory
+from gossamer.transport.base import SECOND, Env, Timer
+from gossamer.transport.identity import NodeId
 
 # A node lists its patterns once this many other members are online. That is below ``DIRECT_ABOVE``, because a publisher
 # may count more members than its subscriber does.

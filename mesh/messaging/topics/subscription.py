@@ -10,18 +10,18 @@ from typing import Annotated, Any, Generic
 
 import msgspec
 
-from mesh.base.bodies import as_type, check_type
-from mesh.base.loggers import escaping_logger
-from mesh.base.messages import ABOUT
-from mesh.base.type_variables import Result
-from mesh.messaging.content.body import INVALID, decode_bodies
-from mesh.messaging.content.metadata import NOTHING, Context, WithMetadata, read_about
-from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND
-from mesh.transport.codec import VALUE_BYTES_MAX
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.bodies import as_type, check_type
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.messages import ABOUT
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.messaging.content.body import INVALID, decode_bodies
+from gossamer.mesh.messaging.content.metadata import NOTHING, Context, WithMetadata, read_about
+from gossamer.mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import SECOND
+from gossamer.transport.codec import VALUE_BYTES_MAX
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId, Origin
 
 ENTRY_BYTES = 160  # bytes of memory that a queued message costs beside its body
 READS_PER_TURN = 4096  # before the reader yields to the loop; more than arrive in one turn, so it can catch up

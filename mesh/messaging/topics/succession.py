@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs, run_of
-from mesh.protocol.effects import Slot
-from mesh.transport.base import MILLISECOND, SECOND, Env, Timer
+from gossamer.mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs, run_of
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Timer
 
 WAIT_NS = 10 * SECOND  # as long as for missing direct messages; then the new log is read all the same
 POLL_NS = 20 * MILLISECOND

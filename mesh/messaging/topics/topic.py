@@ -26,8 +26,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.dispatch import Handled
-from mesh.base.messages import (
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import (
     ENTRIES_MAX,
     Evidence,
     Gone,
@@ -42,27 +42,27 @@ from mesh.base.messages import (
     TopicResume,
     Want,
 )
-from mesh.base.own_loop import check_home
-from mesh.base.state_config import TURN_NS_MAX, StateConfig
-from mesh.base.wire import encode
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.body import encode_bodies, encode_body
-from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.guard import Guard
-from mesh.messaging.topics.copies import DirectCopies
-from mesh.messaging.topics.credit import Credit
-from mesh.messaging.topics.direct_receiver import DirectReceiver
-from mesh.messaging.topics.direct_sender import DirectSender, Reach
-from mesh.messaging.topics.envelopes import Envelopes
-from mesh.messaging.topics.pattern import check_topic
-from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
-from mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
-from mesh.messaging.topics.segments import DIRECT, SUMMARISES, SegmentSummary, first_item
-from mesh.messaging.topics.subscribers import Subscribers
-from mesh.messaging.topics.subscription import Subscription
-from mesh.messaging.topics.succession import Succession
-from mesh.messaging.topics.topicforks import PROOFS_SENT_MAX, TopicForks
-from mesh.messaging.topics.topiclog import (
+from gossamer.mesh.base.own_loop import check_home
+from gossamer.mesh.base.state_config import TURN_NS_MAX, StateConfig
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.body import encode_bodies, encode_body
+from gossamer.mesh.messaging.content.drops import Drops
+from gossamer.mesh.messaging.content.guard import Guard
+from gossamer.mesh.messaging.topics.copies import DirectCopies
+from gossamer.mesh.messaging.topics.credit import Credit
+from gossamer.mesh.messaging.topics.direct_receiver import DirectReceiver
+from gossamer.mesh.messaging.topics.direct_sender import DirectSender, Reach
+from gossamer.mesh.messaging.topics.envelopes import Envelopes
+from gossamer.mesh.messaging.topics.pattern import check_topic
+from gossamer.mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
+from gossamer.mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
+from gossamer.mesh.messaging.topics.segments import DIRECT, SUMMARISES, SegmentSummary, first_item
+from gossamer.mesh.messaging.topics.subscribers import Subscribers
+from gossamer.mesh.messaging.topics.subscription import Subscription
+from gossamer.mesh.messaging.topics.succession import Succession
+from gossamer.mesh.messaging.topics.topicforks import PROOFS_SENT_MAX, TopicForks
+from gossamer.mesh.messaging.topics.topiclog import (
     ENDS_SENT_MAX,
     JOINING_NS,
     TOPICS,
@@ -71,16 +71,16 @@ from mesh.messaging.topics.topiclog import (
     new_log_id,
     past_messages,
 )
-from mesh.messaging.topics.window import Window
-from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
-from mesh.protocol.facts import Fact, LogRenewed
-from mesh.protocol.reasons import DropReason
-from mesh.state.intake.verifier import Done, Pending, Verifier
-from mesh.state.replica.model.fork_proof import Proof
-from mesh.transport.base import MILLISECOND, SECOND, Env
-from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
-from mesh.transport.identity import Identity, Mesh, NodeId, Origin
+from gossamer.mesh.messaging.topics.window import Window
+from gossamer.mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
+from gossamer.mesh.protocol.facts import Fact, LogRenewed
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.intake.verifier import Done, Pending, Verifier
+from gossamer.mesh.state.replica.model.fork_proof import Proof
+from gossamer.transport.base import MILLISECOND, SECOND, Env
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
+from gossamer.transport.identity import Identity, Mesh, NodeId, Origin
 
 OTHER_SOURCE_WAIT_NS = SECOND  # how long to wait for another neighbour to announce what one no longer has (an estimate)
 AGO_MAX_NS = 1 << 60  # caps the age that a neighbour reports, so that it can be encoded again

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.base.messages import Evidence, Have, Want
-from mesh.messaging.topics.topiclog import TopicLog
-from mesh.messaging.topics.window import Window
-from mesh.protocol.effects import Event, Forked
-from mesh.protocol.facts import Fact, LogForked
-from mesh.state.replica.model.fork_proof import Proof
-from mesh.transport.frame import GENESIS, SignedFrame, parse
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Evidence, Have, Want
+from gossamer.mesh.messaging.topics.topiclog import TopicLog
+from gossamer.mesh.messaging.topics.window import Window
+from gossamer.mesh.protocol.effects import Event, Forked
+from gossamer.mesh.protocol.facts import Fact, LogForked
+from gossamer.mesh.state.replica.model.fork_proof import Proof
+from gossamer.transport.frame import GENESIS, SignedFrame, parse
+from gossamer.transport.identity import NodeId
 
 PROOFS_SENT_MAX = 256  # to a new neighbour, the latest; each is about 600 bytes
 

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from mesh.base.messages import ENTRIES_MAX, Evidence, Had, Past
-from mesh.protocol.effects import TRANSIENT, Head, Slot
-from mesh.state.intake.verifier import Pending
-from mesh.transport.base import MILLISECOND, SECOND, Env
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.frame import GENESIS
-from mesh.transport.identity import LOG_BYTES, NodeId
+from gossamer.mesh.base.messages import ENTRIES_MAX, Evidence, Had, Past
+from gossamer.mesh.protocol.effects import TRANSIENT, Head, Slot
+from gossamer.mesh.state.intake.verifier import Pending
+from gossamer.transport.base import MILLISECOND, SECOND, Env
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.frame import GENESIS
+from gossamer.transport.identity import LOG_BYTES, NodeId
 
 TOPICS = TRANSIENT + "topics"
 # A node counts as new for this time after its first link. It skips older messages without counting them as missed.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.effects import Slot
 
 FRAME_EXTRA = 256  # bytes of memory a held frame costs beside its own
 

@@ -14,9 +14,9 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from mesh.extensions.blobs.log import FOREVER_MS
-from mesh.extensions.blobs.wire import COPIES, Epoch, Header, Line, Read, Word
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.blobs.log import FOREVER_MS
+from gossamer.mesh.extensions.blobs.wire import COPIES, Epoch, Header, Line, Read, Word
+from gossamer.mesh.extensions.tasks.journal.entries import (
     Answered,
     Asked,
     Command,
@@ -31,12 +31,12 @@ from mesh.extensions.tasks.journal.entries import (
     stored_of,
     with_stored,
 )
-from mesh.extensions.tasks.journal.head import ENDED, Head
-from mesh.extensions.tasks.journal.large_values import Large, reference
-from mesh.extensions.tasks.journal.operation_names import EMPTY_NAME
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.refusals import refusal_of
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head
+from gossamer.mesh.extensions.tasks.journal.large_values import Large, reference
+from gossamer.mesh.extensions.tasks.journal.operation_names import EMPTY_NAME
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 KIND = "task"
 MARK = b"\x81\xa5$blob"  # how a value begins that stands for a blob: a dict with that one key

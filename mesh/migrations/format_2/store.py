@@ -11,12 +11,23 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from mesh.base.errors import StorageFault
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.blobs.keeper import PAGE_BYTES_MAX
-from mesh.extensions.blobs.record_store import encoded_size
-from mesh.extensions.blobs.wire import DONE, MISSING, Answer, Header, Line, Read, Row, decode_line, decode_row, encode
-from mesh.state.store import Store
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.blobs.keeper import PAGE_BYTES_MAX
+from gossamer.mesh.extensions.blobs.record_store import encoded_size
+from gossamer.mesh.extensions.blobs.wire import (
+    DONE,
+    MISSING,
+    Answer,
+    Header,
+    Line,
+    Read,
+    Row,
+    decode_line,
+    decode_row,
+    encode,
+)
+from gossamer.mesh.state.store import Store
 
 RECORDS = ("o/", "c/")
 TOMBSTONES = "t/"

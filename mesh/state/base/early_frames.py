@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import NodeId, Origin
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import NodeId, Origin
 
 
 class BufferBudget:

@@ -36,9 +36,9 @@ Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 
 from __future__ import annotations
 
-from mesh.protocol.effects import Slot
-from mesh.transport.base import KeyRange, Records
-from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.transport.base import KeyRange, Records
+from gossamer.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
 OWN = "own"
 FRAMES = "frames"

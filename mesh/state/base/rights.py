@@ -20,20 +20,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from crdt.core.causal import Op
-from crdt.core.value import pack
-from crdt.engine.retirement import Barrier
-from crdt.types.add_wins_set import Put
-from crdt.types.flag import Turn
-from crdt.types.map import Delete
-from crdt.types.register import Write
-from mesh.base.errors import AccessDenied
-from mesh.base.extensions import MANIFESTS
-from mesh.protocol.generations import read_stream
-from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, NodeId, Origin, fingerprint
-from mesh.trust.cutoff import Position, position
-from mesh.trust.policy import namespace_of_space, space_need
-from mesh.trust.trust import Right, Trust
+from gossamer.crdt.core.causal import Op
+from gossamer.crdt.core.value import pack
+from gossamer.crdt.engine.retirement import Barrier
+from gossamer.crdt.types.add_wins_set import Put
+from gossamer.crdt.types.flag import Turn
+from gossamer.crdt.types.map import Delete
+from gossamer.crdt.types.register import Write
+from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.trust.cutoff import Position, position
+from gossamer.mesh.trust.policy import namespace_of_space, space_need
+from gossamer.mesh.trust.trust import Right, Trust
+from gossamer.transport.identity import LOG_BEGINS, LOG_BYTES, NodeId, Origin, fingerprint
 
 UNLIMITED = 1 << 62
 OWN_ENTRIES = b"self"  # the prefix of the id of a log that changes only its writer's own entries

@@ -5,27 +5,27 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
-from crdt.core.blocks import BlockCache
-from mesh.base.dangers import Dangers
-from mesh.base.messages import LinkMessage
-from mesh.base.state_config import StateConfig
-from mesh.protocol.effects import Event
-from mesh.protocol.facts import Dropped, Fact
-from mesh.protocol.joining import Joining
-from mesh.protocol.members import MemberTable
-from mesh.protocol.reasons import DropReason
-from mesh.state.base import records, visitors
-from mesh.state.base.early_frames import BufferBudget
-from mesh.state.base.rights import WriteRights
-from mesh.state.disk.journal import Journal
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.disk.restore_mark import RestoreMark
-from mesh.state.disk.sweeper import Sweeper
-from mesh.state.disk.volume import disk_space
-from mesh.state.disk.write_limits import WriteLimits
-from mesh.transport.base import SECOND, Env, Storage
-from mesh.transport.identity import Identity, Mesh, NodeId, Origin
-from mesh.trust.trust import Trust
+from gossamer.crdt.core.blocks import BlockCache
+from gossamer.mesh.base.dangers import Dangers
+from gossamer.mesh.base.messages import LinkMessage
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.protocol.effects import Event
+from gossamer.mesh.protocol.facts import Dropped, Fact
+from gossamer.mesh.protocol.joining import Joining
+from gossamer.mesh.protocol.members import MemberTable
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.base import records, visitors
+from gossamer.mesh.state.base.early_frames import BufferBudget
+from gossamer.mesh.state.base.rights import WriteRights
+from gossamer.mesh.state.disk.journal import Journal
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.disk.restore_mark import RestoreMark
+from gossamer.mesh.state.disk.sweeper import Sweeper
+from gossamer.mesh.state.disk.volume import disk_space
+from gossamer.mesh.state.disk.write_limits import WriteLimits
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.base import SECOND, Env, Storage
+from gossamer.transport.identity import Identity, Mesh, NodeId, Origin
 
 DROP_REPORT_EVERY_NS = 60 * SECOND
 

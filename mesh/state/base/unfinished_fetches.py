@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from mesh.state.base import records
-from mesh.state.disk.journal import Journal, nothing
-from mesh.transport.base import Records, StorageFault
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.journal import Journal, nothing
+from gossamer.transport.base import Records, StorageFault
 
 PREFIX = records.stream_key("mesh.unfinished-fetches")  # a store, with a key for each stream
 NIL = b"\xc0"  # None in MessagePack; only the keys matter

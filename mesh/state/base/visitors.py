@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import re
 
-from mesh.transport.identity import LOG_BYTES, NodeId, Origin
+from gossamer.transport.identity import LOG_BYTES, NodeId, Origin
 
 PREFIX = b"visit"  # five bytes are exactly eight characters of an actor's name
 NUMBER_BYTES = LOG_BYTES - len(PREFIX)

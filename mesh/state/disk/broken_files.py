@@ -14,8 +14,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from mesh.state.disk.lost_data import LOSSES, WHOLE_FILE, Loss, Place, record_of
-from mesh.state.disk.sqlite_rows import (
+from gossamer.mesh.state.disk.lost_data import LOSSES, WHOLE_FILE, Loss, Place, record_of
+from gossamer.mesh.state.disk.sqlite_rows import (
     KEY,
     OWN_PREFIX,
     SHRINKABLE,
@@ -25,8 +25,8 @@ from mesh.state.disk.sqlite_rows import (
     definition_of,
     is_intact,
 )
-from mesh.transport.system.files import sync_folder
-from mesh.transport.system.private_files import create_private
+from gossamer.transport.system.files import sync_folder
+from gossamer.transport.system.private_files import create_private
 
 # Python fails to decode SQLite's message if that quotes a damaged name.
 SQLITE_ERRORS = (sqlite3.Error, UnicodeDecodeError)

@@ -19,8 +19,8 @@ import re
 import stat
 from pathlib import Path
 
-from mesh.base.errors import StorageFault, UnknownDataFormat
-from mesh.transport.system.files import write_atomically
+from gossamer.mesh.base.errors import StorageFault, UnknownDataFormat
+from gossamer.transport.system.files import write_atomically
 
 FORMAT = 6
 FILE = "state.format"

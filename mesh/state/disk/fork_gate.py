@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 
-from mesh.transport.system import at_fork
+from gossamer.transport.system import at_fork
 
 WAIT_S = 5.0  # after this long the fork happens anyway, since a thread may be joining a large space
 

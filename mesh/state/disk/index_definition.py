@@ -20,18 +20,18 @@ from importlib.util import resolve_name
 from pathlib import Path
 from uuid import UUID
 
-from crdt.tables.model import Model, PlainModel
-from crdt.tables.outline import outline_of
-from crdt.tables.outlined_model import OutlinedModel
-from crdt.typed.custom import is_registered
-from crdt.typed.fields import TYPES_CACHED, factories_of
-from crdt.typed.models import is_date_union
+from gossamer.crdt.tables.model import Model, PlainModel
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.typed.custom import is_registered
+from gossamer.crdt.typed.fields import TYPES_CACHED, factories_of
+from gossamer.crdt.typed.models import is_date_union
+from gossamer.mesh.base.own_code import is_own_code
 
 VERSION = b"2"  # raise it when the rows of an index change, or the rules by which records are read
 # Added for a model with a registered date or UUID. Only their keys differ from 0.6, so other indexes stay valid.
 REGISTERED_VERSION = b".1"
 DATE_UNION_VERSION = b".2"  # the same for ``date | datetime``, where 0.7 could read one as the other
-OWN_PACKAGES = ("gossamer", "crdt", "mesh", "sim")
 LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
 
 
@@ -127,4 +127,4 @@ def _package_of(module: str) -> str:
 
 def _is_foreign(module: str) -> bool:
     """Whether ``module`` belongs neither to Python nor to gossamer."""
-    return _package_of(module) not in sys.stdlib_module_names and _package_of(module) not in OWN_PACKAGES
+    return _package_of(module) not in sys.stdlib_module_names and not is_own_code(module)

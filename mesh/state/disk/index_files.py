@@ -13,11 +13,11 @@ import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from mesh.transport.runtime.process_forks import keep
-from mesh.transport.system.private_files import create_private, make_private_folder
+from gossamer.transport.runtime.process_forks import keep
+from gossamer.transport.system.private_files import create_private, make_private_folder
 
 if TYPE_CHECKING:
-    from crdt.tables.mirror_database import Connection
+    from gossamer.crdt.tables.mirror_database import Connection
 
 FOLDER = "indexes"
 MODELS = "models"
@@ -37,7 +37,7 @@ class IndexFiles:
 
     def connect(self, cache_bytes: int) -> Connection:
         """Open or create the mirror."""
-        from crdt.tables.mirror_database import SHRINKING, Connection
+        from gossamer.crdt.tables.mirror_database import SHRINKING, Connection
 
         if not self.mirror.exists():
             self._make_folder()
@@ -55,7 +55,7 @@ class IndexFiles:
 
     def connect_again(self, mode: str) -> Connection:
         """Open the mirror for a statement with the ``mode`` "ro", or for a checkpoint with "rw"."""
-        from crdt.tables.mirror_database import Connection
+        from gossamer.crdt.tables.mirror_database import Connection
 
         connection = Connection(f"{self.mirror.absolute().as_uri()}?mode={mode}", uri=True, cached_statements=0)
         keep(connection)

@@ -9,10 +9,10 @@ import os
 from functools import partial
 from pathlib import Path
 
-from mesh.base.pinned_path import file_identity
-from mesh.state.disk.index_files import remove_mirrors
-from mesh.transport.system import files
-from mesh.transport.system.private_files import create_private
+from gossamer.mesh.base.pinned_path import file_identity
+from gossamer.mesh.state.disk.index_files import remove_mirrors
+from gossamer.transport.system import files
+from gossamer.transport.system.private_files import create_private
 
 OPENERS: dict[object, int] = {}  # the id of the process that has opened each open database, by its ``file_identity``
 

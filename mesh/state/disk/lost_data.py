@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 from msgspec import Struct, msgpack
 
-from mesh.transport.base import KeyRange, Put, Records
+from gossamer.transport.base import KeyRange, Put, Records
 
 LOSSES = "losses"
 HOLES = "holes"

@@ -6,7 +6,7 @@ import bisect
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from mesh.transport.base import KeyRange, Put, Storage
+from gossamer.transport.base import KeyRange, Put, Storage
 
 
 class MemoryStorage:
@@ -76,6 +76,6 @@ def open_storage(data: str | None) -> Storage:
     """
     if data is None:
         return MemoryStorage()
-    from mesh.state.disk.sqlite import SqliteStorage  # late: a node without a disk does not load SQLite
+    from gossamer.mesh.state.disk.sqlite import SqliteStorage  # late: a node without a disk does not load SQLite
 
     return SqliteStorage(data)

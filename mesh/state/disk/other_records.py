@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
-from mesh.state.disk.journal import Journal, nothing
-from mesh.transport.base import Env, KeyRange, Put, StorageFault, Timer
+from gossamer.mesh.state.disk.journal import Journal, nothing
+from gossamer.transport.base import Env, KeyRange, Put, StorageFault, Timer
 
 ENTRIES_MAX = 128  # with this many waiting entries, the commit begins at once
 

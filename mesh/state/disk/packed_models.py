@@ -11,10 +11,10 @@ import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
 
-from mesh.state.disk.index_files import FOLDER, MODELS
-from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.disk.sqlite_rows import checksum, create_table
-from mesh.transport.system.private_files import create_private, make_private_folder
+from gossamer.mesh.state.disk.index_files import FOLDER, MODELS
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.disk.sqlite_rows import checksum, create_table
+from gossamer.transport.system.private_files import create_private, make_private_folder
 
 TABLE = "packed_models"  # the content of each file, by the name of its folder
 FOLDER_NAME = re.compile(rb"[0-9a-f]{16}")  # this also keeps a record from naming a path elsewhere

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from mesh.base.messages import CHUNK_BYTES_MAX
-from mesh.transport.base import KeyRange, Put, Records
-from mesh.transport.spool import Bytes, Spool, Spools
+from gossamer.mesh.base.messages import CHUNK_BYTES_MAX
+from gossamer.transport.base import KeyRange, Put, Records
+from gossamer.transport.spool import Bytes, Spool, Spools
 
 PIECE_BYTES = CHUNK_BYTES_MAX  # so that each piece of a snapshot is sent as one message
 NAME_BYTES = 8

@@ -16,9 +16,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from mesh.state.disk.sqlite import FILE
-from mesh.state.disk.sqlite_rows import CHECK_BYTES, checksum
-from mesh.transport.runtime.process_forks import keep
+from gossamer.mesh.state.disk.sqlite import FILE
+from gossamer.mesh.state.disk.sqlite_rows import CHECK_BYTES, checksum
+from gossamer.transport.runtime.process_forks import keep
 
 CACHE_KIB = 256  # for the upper pages of the tree; the blocks themselves are cached by their document
 

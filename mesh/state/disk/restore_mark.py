@@ -11,8 +11,8 @@ from pathlib import Path
 
 from msgspec import Struct, msgpack
 
-from mesh.base.extensions import MANIFESTS
-from mesh.transport.base import MILLISECOND, Env, Put, Records, Storage
+from gossamer.mesh.base.extensions import MANIFESTS
+from gossamer.transport.base import MILLISECOND, Env, Put, Records, Storage
 
 TABLE = "restored"
 MARK = b"mark"
@@ -37,7 +37,7 @@ class RestoreMark(Struct, array_like=True):
 
 def mark_restored(directory: Path, *, as_copy: bool = False) -> None:
     """Mark a directory that was unpacked from a backup, before a node starts on it. Raises ``StorageFault``."""
-    from mesh.state.disk.sqlite import SqliteStorage
+    from gossamer.mesh.state.disk.sqlite import SqliteStorage
 
     with closing(SqliteStorage(str(directory))) as storage:
         write_mark(storage, as_copy=as_copy)

@@ -21,9 +21,9 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from mesh.base.sizes import show_size
-from mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, RESERVE, DiskSpace, Reserve, VolumeFull
-from mesh.state.disk.write_limits import COMMIT_BYTES, SMALL_BYTES, growth_max
+from gossamer.mesh.base.sizes import show_size
+from gossamer.mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, RESERVE, DiskSpace, Reserve, VolumeFull
+from gossamer.mesh.state.disk.write_limits import COMMIT_BYTES, SMALL_BYTES, growth_max
 
 UNMEASURED_BYTES = 8 << 20  # written between two measurements, while the volume is far from full
 NEAR_BYTES = 4 * UNMEASURED_BYTES  # with less than this above the headroom, every commit is measured

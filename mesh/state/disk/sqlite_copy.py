@@ -9,13 +9,13 @@ from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
 
-from crdt.tables.mirror_database import Snapshot, quoted
-from crdt.tables.sql_tables import ID_COLUMN, TableModel, columns_of
-from crdt.tables.statement import read_table
-from mesh.state.disk.fork_gate import GATE
-from mesh.transport.runtime.process_forks import keep
-from mesh.transport.system.files import remove, rename_new, sync_folder
-from mesh.transport.system.private_files import create_private
+from gossamer.crdt.tables.mirror_database import Snapshot, quoted
+from gossamer.crdt.tables.sql_tables import ID_COLUMN, TableModel, columns_of
+from gossamer.crdt.tables.statement import read_table
+from gossamer.mesh.state.disk.fork_gate import GATE
+from gossamer.transport.runtime.process_forks import keep
+from gossamer.transport.system.files import remove, rename_new, sync_folder
+from gossamer.transport.system.private_files import create_private
 
 _WHOLE_SECONDS = {"datetime": "????-??-?? ??:??:??", "time": "??:??:??"}  # patterns for GLOB, by the kind of a column
 

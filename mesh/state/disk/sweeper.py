@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal
-from mesh.transport.base import SECOND, Env, KeyRange, Storage, StorageFault, Thread
+from gossamer.mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal
+from gossamer.transport.base import SECOND, Env, KeyRange, Storage, StorageFault, Thread
 
 SWEPT_BYTES = 1 << 20  # roughly the most that one commit deletes
 AGAIN_NS = 15 * SECOND  # after a failed commit

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from hashlib import blake2b
 from pathlib import Path
 
-from mesh.transport.system.files import folder_lock
+from gossamer.transport.system.files import folder_lock
 
 PREFIX = ".gossamer-copy-"
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from crdt import InvalidValue
-from mesh.state.disk.volume import DiskSpace
-from mesh.transport.base import MILLISECOND
-from mesh.transport.system.files import sqlite_temporary_folder, write_counter
+from gossamer.crdt import InvalidValue
+from gossamer.mesh.state.disk.volume import DiskSpace
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.system.files import sqlite_temporary_folder, write_counter
 
 CHECK_NS_MIN = 2 * MILLISECOND  # between two checks; a statement that ends sooner has none
 CHECK_NS_MAX = 250 * MILLISECOND

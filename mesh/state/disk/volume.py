@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from mesh.transport.base import KeyRange, StorageFault
+from gossamer.transport.base import KeyRange, StorageFault
 
 RESERVE = "state.reserve"
 BLOCK_BYTES = 256 << 10  # the reserve grows in steps of this size, and one is enough to start a small node

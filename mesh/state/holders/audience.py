@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.protocol.generations import read_stream
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.transport.identity import NodeId
 
 
 class Audience:

@@ -14,17 +14,17 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 
 import msgspec
 
-from crdt import CrdtError
-from crdt.engine.events import Event
-from mesh.base.callbacks import Callbacks
-from mesh.base.errors import MeshError
-from mesh.base.messages import REPLICAS_MAX, SEQ
-from mesh.protocol.effects import TRANSIENT, Slot
-from mesh.protocol.generations import read_stream
-from mesh.state.replica.replica import Replica
-from mesh.state.replica.watch import Watch
-from mesh.transport.frame import STREAM_BYTES_MAX
-from mesh.transport.identity import NodeId, Origin
+from gossamer.crdt import CrdtError
+from gossamer.crdt.engine.events import Event
+from gossamer.mesh.base.callbacks import Callbacks
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.messages import REPLICAS_MAX, SEQ
+from gossamer.mesh.protocol.effects import TRANSIENT, Slot
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.replica.watch import Watch
+from gossamer.transport.frame import STREAM_BYTES_MAX
+from gossamer.transport.identity import NodeId, Origin
 
 SPACE = "mesh.audiences"
 

@@ -15,11 +15,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh.base.messages import Compare, Have, Holds, Position, Want
-from mesh.protocol.effects import Held
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.identity import NodeId, Origin, fingerprint
+from gossamer.mesh.base.messages import Compare, Have, Holds, Position, Want
+from gossamer.mesh.protocol.effects import Held
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, StorageFault
+from gossamer.transport.identity import NodeId, Origin, fingerprint
 
 TIMEOUT_NS = SECOND  # for an answer, or the next frame that was asked for
 TIMEOUT_MAX_NS = 8 * SECOND  # it doubles up to this

@@ -15,32 +15,32 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Protocol
 
-from crdt import LogClosed
-from mesh.base.dispatch import Handled
-from mesh.base.errors import MeshError, NotHandedOver, SpaceDropped, SpaceNotReady
-from mesh.base.messages import Compare, Have, Holds
-from mesh.base.waits import wait_for_event, wait_until
-from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
-from mesh.protocol.generations import read_stream
-from mesh.protocol.reasons import DropReason
-from mesh.state.base.services import Services
-from mesh.state.base.unfinished_fetches import was_ready
-from mesh.state.holders.audience import Audience
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.state.holders.directory import Directory, may_be_partial
-from mesh.state.holders.exchange import Exchange
-from mesh.state.holders.holding import GATHER_NS, Holding
-from mesh.state.holders.offline_sources import OfflineSources
-from mesh.state.intake.block_fetches import Fetches
-from mesh.state.members.decisions import SPACE as DECISIONS
-from mesh.state.members.quorum import Quorum
-from mesh.state.members.repairs import Repairs
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import MILLISECOND, SECOND, StorageFault
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId, Origin
-from mesh.trust.privacy import Insiders
-from mesh.trust.statements import is_own_space
+from gossamer.crdt import LogClosed
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.errors import MeshError, NotHandedOver, SpaceDropped, SpaceNotReady
+from gossamer.mesh.base.messages import Compare, Have, Holds
+from gossamer.mesh.base.waits import wait_for_event, wait_until
+from gossamer.mesh.protocol.effects import Event, Gap, Held, Implied, Slot
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.base.unfinished_fetches import was_ready
+from gossamer.mesh.state.holders.audience import Audience
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.state.holders.directory import Directory, may_be_partial
+from gossamer.mesh.state.holders.exchange import Exchange
+from gossamer.mesh.state.holders.holding import GATHER_NS, Holding
+from gossamer.mesh.state.holders.offline_sources import OfflineSources
+from gossamer.mesh.state.intake.block_fetches import Fetches
+from gossamer.mesh.state.members.decisions import SPACE as DECISIONS
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.members.repairs import Repairs
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.trust.privacy import Insiders
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.base import MILLISECOND, SECOND, StorageFault
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId, Origin
 
 STAY_NS = 10 * SECOND  # an unused copy is kept this long after a start, an invitation or a command
 LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other

@@ -19,19 +19,19 @@ from collections.abc import Callable, Mapping
 from itertools import starmap
 from typing import NamedTuple
 
-from mesh.base.messages import Compare, Holds, Position
-from mesh.protocol.effects import Held
-from mesh.state.holders.audience import Audience
-from mesh.state.holders.directory import SPACE as DIRECTORY
-from mesh.state.holders.directory import Directory, HolderEntry, may_be_partial
-from mesh.state.holders.exchange import TIMEOUT_MAX_NS, Exchange, Partner
-from mesh.state.holders.placement import choose_keepers, keeper_of
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import MILLISECOND, SECOND, Timer
-from mesh.transport.identity import NodeId, Origin
-from mesh.transport.upkeep import UpkeepCall, next_of
-from mesh.trust.statements import is_own_space
+from gossamer.mesh.base.messages import Compare, Holds, Position
+from gossamer.mesh.protocol.effects import Held
+from gossamer.mesh.state.holders.audience import Audience
+from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
+from gossamer.mesh.state.holders.directory import Directory, HolderEntry, may_be_partial
+from gossamer.mesh.state.holders.exchange import TIMEOUT_MAX_NS, Exchange, Partner
+from gossamer.mesh.state.holders.placement import choose_keepers, keeper_of
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.base import MILLISECOND, SECOND, Timer
+from gossamer.transport.identity import NodeId, Origin
+from gossamer.transport.upkeep import UpkeepCall, next_of
 
 GATHER_NS = 20 * MILLISECOND  # delays a step, so that it handles a burst of member changes or failed pushes at once
 BUSY_NS = 250 * MILLISECOND  # between steps while something is awaited

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from mesh.state.base.services import Services
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.replica import Replica
-from mesh.trust.privacy import Insiders, of_space
-from mesh.trust.statements import is_own_space
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.trust.privacy import Insiders, of_space
+from gossamer.mesh.trust.statements import is_own_space
 
 NAMES_SHOWN = 8
 

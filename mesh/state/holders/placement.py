@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from mesh.base.placement import choose
-from mesh.protocol.members import Member, MemberTable
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.placement import choose
+from gossamer.mesh.protocol.members import Member, MemberTable
+from gossamer.transport.identity import NodeId
 
 
 def choose_keepers(

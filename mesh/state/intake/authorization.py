@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 
-from crdt import CrdtError
-from mesh.protocol.effects import Gap, Slot, Wanted, slot_of
-from mesh.protocol.facts import WritesRefused
-from mesh.protocol.generations import Generations, read_stream
-from mesh.protocol.reasons import DropReason
-from mesh.state.base.rights import OWN_ENTRIES, WriteRights, is_own_entry
-from mesh.state.base.services import Services
-from mesh.state.intake.distant_writers import STREAMS_MAX, DistantWriters
-from mesh.state.replica.model.replay import changes_of
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.base import SECOND
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import NodeId, Origin
-from mesh.trust.notice import Notice
+from gossamer.crdt import CrdtError
+from gossamer.mesh.protocol.effects import Gap, Slot, Wanted, slot_of
+from gossamer.mesh.protocol.facts import WritesRefused
+from gossamer.mesh.protocol.generations import Generations, read_stream
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.base.rights import OWN_ENTRIES, WriteRights, is_own_entry
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.intake.distant_writers import STREAMS_MAX, DistantWriters
+from gossamer.mesh.state.replica.model.replay import changes_of
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.trust.notice import Notice
+from gossamer.transport.base import SECOND
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import NodeId, Origin
 
 HELD_BACK_NS = 15 * SECOND  # guess: by then a command has signed its cutoff, and the statement has arrived
 NOTICES_MAX = 1024  # remembered, so that none counts twice; beyond that the oldest is forgotten

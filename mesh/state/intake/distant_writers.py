@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from mesh.base.messages import Want
-from mesh.state.base.services import Services
-from mesh.state.intake.block_fetches import STALL_NS
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.messages import Want
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.intake.block_fetches import STALL_NS
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.identity import NodeId, Origin
 
 STREAMS_MAX = 1024  # whose attempts are remembered; a forgotten one is only repeated early
 WANTS_MAX = 256  # logs that one attempt requests

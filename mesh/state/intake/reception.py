@@ -5,24 +5,24 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
 
-from crdt.core.hlc import LOGICAL_BITS
-from mesh.base.clock_steps import is_unset
-from mesh.base.messages import Have
-from mesh.protocol.effects import TRANSIENT, Repeated, slot_of
-from mesh.protocol.facts import ClockAhead, ClockUnset, Dropped
-from mesh.protocol.members import MEMBERS_FEW
-from mesh.protocol.reasons import DropReason
-from mesh.state.base.services import Services
-from mesh.state.disk.journal import GROUP_COMMIT_DELAY_LARGE_NS, GROUP_COMMIT_DELAY_NS
-from mesh.state.intake.authorization import Authorization
-from mesh.state.intake.verifier import Done, Pending, Verifier
-from mesh.state.replica.logs import backup, forks, own_log, revocation
-from mesh.state.replica.model.fork_proof import Proof
-from mesh.state.replica.replica import Comparison, Replica
-from mesh.transport.base import MILLISECOND, SECOND, StorageFault
-from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import KIND_CHANGES, SignedFrame, parse
-from mesh.transport.identity import NodeId, Origin
+from gossamer.crdt.core.hlc import LOGICAL_BITS
+from gossamer.mesh.base.clock_steps import is_unset
+from gossamer.mesh.base.messages import Have
+from gossamer.mesh.protocol.effects import TRANSIENT, Repeated, slot_of
+from gossamer.mesh.protocol.facts import ClockAhead, ClockUnset, Dropped
+from gossamer.mesh.protocol.members import MEMBERS_FEW
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.journal import GROUP_COMMIT_DELAY_LARGE_NS, GROUP_COMMIT_DELAY_NS
+from gossamer.mesh.state.intake.authorization import Authorization
+from gossamer.mesh.state.intake.verifier import Done, Pending, Verifier
+from gossamer.mesh.state.replica.logs import backup, forks, own_log, revocation
+from gossamer.mesh.state.replica.model.fork_proof import Proof
+from gossamer.mesh.state.replica.replica import Comparison, Replica
+from gossamer.transport.base import MILLISECOND, SECOND, StorageFault
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.frame import KIND_CHANGES, SignedFrame, parse
+from gossamer.transport.identity import NodeId, Origin
 
 CLOCK_REPORT_EVERY_NS = 60 * SECOND  # for each writer whose clock is ahead
 CLOCK_CHECK_EVERY_MS = 1000  # the wall clock is read again when the timestamps of frames have advanced by this much

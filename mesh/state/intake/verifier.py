@@ -11,11 +11,11 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX, StateConfig
-from mesh.transport.base import Env
-from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import Mesh, NodeId, Suite
-from mesh.transport.link import QUIET_NS
+from gossamer.mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX, StateConfig
+from gossamer.transport.base import Env
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import Mesh, NodeId, Suite
+from gossamer.transport.link import QUIET_NS
 
 Done = Callable[[], None]
 LONE_OPERATIONS = 16  # a frame with at most this many operations may skip the queue; it takes about 0.1 ms

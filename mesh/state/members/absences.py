@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.disk.journal import nothing
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.journal import nothing
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId
 
 CLOCK = b"clock"  # the key of the running time, beside the keys of nodes
 

@@ -16,15 +16,15 @@ from typing import TypeAlias
 
 from msgspec import msgpack
 
-from mesh.protocol.effects import Head, Slot
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.disk.journal import nothing
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.compaction.compactor import has_many_visitors, is_urgent
-from mesh.state.replica.model.log import BOTTOM
-from mesh.state.replica.replica import Replica
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.protocol.effects import Head, Slot
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.journal import nothing
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.compaction.compactor import has_many_visitors, is_urgent
+from gossamer.mesh.state.replica.model.log import BOTTOM
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.identity import NodeId, Origin
 
 # Multiples of ``absent_log_bytes_max``. Guess: by default 16 and 32 MiB, which a start replays in some seconds.
 BACKLOG_MULTIPLE = 32  # for one member

@@ -17,22 +17,22 @@ from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import Struct, field
 
-from crdt.engine.fingerprint import Fingerprint, Hasher
-from mesh.base.dispatch import Handled
-from mesh.base.messages import Have, StateAsk, StateHash
-from mesh.protocol.facts import StateDiverged
-from mesh.state.base.services import Services
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.replica.model.actions import Actions, Deciding
-from mesh.state.replica.model.log import UNKNOWN_HASH
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.repair import divergence
-from mesh.state.replica.repair.divergence import StateVersion, version_of
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import MILLISECOND, SECOND, Timer
-from mesh.transport.identity import NodeId, Origin, fingerprint
-from mesh.transport.spool import Bytes
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.crdt.engine.fingerprint import Fingerprint, Hasher
+from gossamer.mesh.base.dispatch import Handled
+from gossamer.mesh.base.messages import Have, StateAsk, StateHash
+from gossamer.mesh.protocol.facts import StateDiverged
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.replica.model.actions import Actions, Deciding
+from gossamer.mesh.state.replica.model.log import UNKNOWN_HASH
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.repair import divergence
+from gossamer.mesh.state.replica.repair.divergence import StateVersion, version_of
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import MILLISECOND, SECOND, Timer
+from gossamer.transport.identity import NodeId, Origin, fingerprint
+from gossamer.transport.spool import Bytes
+from gossamer.transport.upkeep import UpkeepCall
 
 STEP_NS = 20 * MILLISECOND  # between two spaces of a round
 HASHED_BYTES_S = 50_000  # average rate per space: about 1 % of a CPU, however often peers ask

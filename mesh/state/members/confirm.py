@@ -5,19 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container, Iterable
 
-from mesh.base.errors import MeshError, NotConfirmed
-from mesh.base.messages import ConfirmAsk
-from mesh.protocol.effects import Slot
-from mesh.protocol.generations import read_stream
-from mesh.state.base.services import Services
-from mesh.state.members.majority import shortfall
-from mesh.state.members.quorum import Quorum, needed
-from mesh.state.members.reports import Reports
-from mesh.state.replica.model.log import Log
-from mesh.transport.backoff import pause_after
-from mesh.transport.base import SECOND, Timer
-from mesh.transport.identity import NodeId, Origin
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.errors import MeshError, NotConfirmed
+from gossamer.mesh.base.messages import ConfirmAsk
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.members.majority import shortfall
+from gossamer.mesh.state.members.quorum import Quorum, needed
+from gossamer.mesh.state.members.reports import Reports
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.transport.backoff import pause_after
+from gossamer.transport.base import SECOND, Timer
+from gossamer.transport.identity import NodeId, Origin
+from gossamer.transport.tasks import resolve_if_pending
 
 ASKS_MAX = 4096  # requests that wait for a commit here; beyond that the oldest is dropped
 AGAIN_S = 0.5  # a member without a link is asked again after this time, since a relay may drop the request

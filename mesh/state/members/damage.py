@@ -9,22 +9,22 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from crdt.engine.holes import Coverage, with_lost
-from crdt.engine.paging import blocks_in
-from mesh.protocol.facts import StateDamaged
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.disk import lost_data
-from mesh.state.disk.journal import nothing
-from mesh.state.disk.lost_data import Losses, Place
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.compaction.base import sweep_blocks
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.repair import forced_compaction, losses
-from mesh.state.replica.repair.losses import SpaceOnDisk
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import Storage, StorageFault, Thread
-from mesh.transport.identity import NodeId
+from gossamer.crdt.engine.holes import Coverage, with_lost
+from gossamer.crdt.engine.paging import blocks_in
+from gossamer.mesh.protocol.facts import StateDamaged
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk import lost_data
+from gossamer.mesh.state.disk.journal import nothing
+from gossamer.mesh.state.disk.lost_data import Losses, Place
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.compaction.base import sweep_blocks
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.repair import forced_compaction, losses
+from gossamer.mesh.state.replica.repair.losses import SpaceOnDisk
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import Storage, StorageFault, Thread
+from gossamer.transport.identity import NodeId
 
 
 class Damage:

@@ -16,16 +16,16 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable
 
-from crdt import Document
-from mesh.base.errors import MeshError, SpaceReadOnly
-from mesh.protocol.generations import GENERATION_MAX, SUFFIX_BYTES_MAX, Generations
-from mesh.state.disk.volume import VolumeFull
-from mesh.state.replica.replica import Replica
-from mesh.state.replica.watch import Watch
-from mesh.transport.frame import STREAM_BYTES_MAX
-from mesh.transport.identity import NodeId
-from mesh.trust.privacy import of_space
-from mesh.trust.trust import Trust
+from gossamer.crdt import Document
+from gossamer.mesh.base.errors import MeshError, SpaceReadOnly
+from gossamer.mesh.protocol.generations import GENERATION_MAX, SUFFIX_BYTES_MAX, Generations
+from gossamer.mesh.state.disk.volume import VolumeFull
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.replica.watch import Watch
+from gossamer.mesh.trust.privacy import of_space
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.frame import STREAM_BYTES_MAX
+from gossamer.transport.identity import NodeId
 
 SPACE = "gossamer.decisions"
 MEMBER = "member "

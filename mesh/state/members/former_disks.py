@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 
-from mesh.state.base import records
-from mesh.transport.base import KeyRange, Put, Records
-from mesh.transport.identity import NodeId
+from gossamer.mesh.state.base import records
+from gossamer.transport.base import KeyRange, Put, Records
+from gossamer.transport.identity import NodeId
 
 FORMER_MAX = 4096  # guess: more than anyone retires by hand
 NON_KEEPER = b"non-keeper"  # precedes the node in the key of that hint

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 
 def shortfall(members: Collection[NodeId], having: Container[NodeId], votes: Callable[[NodeId], bool]) -> int:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from mesh.protocol.record import PROTOCOL_VERSION
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.transport.base import Put
-from mesh.transport.identity import KEY_BYTES, NodeId
+from gossamer.mesh.protocol.record import PROTOCOL_VERSION
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.transport.base import Put
+from gossamer.transport.identity import KEY_BYTES, NodeId
 
 KEY = b"members"
 VERSION = PROTOCOL_VERSION.to_bytes(2, "big")

@@ -20,15 +20,15 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct, structs
 
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.disk.journal import nothing
-from mesh.state.members.former_disks import FormerDisks
-from mesh.state.members.majority import shortfall
-from mesh.state.members.older import OlderMembers
-from mesh.transport.base import SECOND, KeyRange, Put, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.journal import nothing
+from gossamer.mesh.state.members.former_disks import FormerDisks
+from gossamer.mesh.state.members.majority import shortfall
+from gossamer.mesh.state.members.older import OlderMembers
+from gossamer.transport.base import SECOND, KeyRange, Put, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import UpkeepCall
 
 Level: TypeAlias = Literal["one", "quorum", "all"]
 LEVELS = ("one", "quorum", "all")  # for ``confirm``: one other member, a majority including this node, all members

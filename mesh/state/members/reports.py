@@ -18,17 +18,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Sequence
 
-from mesh.base.messages import Durable, DurableAsk, Have
-from mesh.protocol.effects import Head, Slot
-from mesh.state.base.services import Services
-from mesh.state.members.backlogs import Backlogs
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.compaction.compactor import is_overdue, is_urgent
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.repair import salvage
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, Timer
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.messages import Durable, DurableAsk, Have
+from gossamer.mesh.protocol.effects import Head, Slot
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.members.backlogs import Backlogs
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.compaction.compactor import is_overdue, is_urgent
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.repair import salvage
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, Timer
+from gossamer.transport.identity import NodeId, Origin
 
 ENTRIES_MAX = 1024  # logs in one request or report: a relayed message has 256 KiB, an entry at most 200 B
 STALL_NS = 10 * SECOND  # guess: a healthy member stores at least one frame in this time

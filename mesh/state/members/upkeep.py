@@ -7,18 +7,18 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Protocol
 
-from mesh.base.errors import MeshError
-from mesh.state.base.services import Services
-from mesh.state.members.decisions import Decisions
-from mesh.state.members.quorum import Quorum
-from mesh.state.members.reports import Reports
-from mesh.state.members.writers import Writers
-from mesh.state.replica.compaction import checkpoints
-from mesh.state.replica.logs import retirement
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, StorageFault, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.members.decisions import Decisions
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.members.reports import Reports
+from gossamer.mesh.state.members.writers import Writers
+from gossamer.mesh.state.replica.compaction import checkpoints
+from gossamer.mesh.state.replica.logs import retirement
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, StorageFault, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import UpkeepCall
 
 STOP_COMPACTION_BYTES = (
     64 << 10

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
-from mesh.state.base.services import Services
-from mesh.state.base.visitors import is_visitor
-from mesh.state.members.absences import Absences
-from mesh.state.members.decisions import Decisions
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.logs import retirement
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.replica import Replica
-from mesh.transport.base import SECOND, Timer
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.base.visitors import is_visitor
+from gossamer.mesh.state.members.absences import Absences
+from gossamer.mesh.state.members.decisions import Decisions
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.logs import retirement
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.transport.base import SECOND, Timer
+from gossamer.transport.identity import NodeId, Origin
 
 CLOSE_AFTER_NS = SECOND  # guess: the news that a node has left can overtake its last frames
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -16,23 +15,22 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from crdt.tables import host
-from mesh.base.callbacks import log
-from mesh.base.state_config import TURN_NS_MAX
-from mesh.base.waits import wait_until
-from mesh.state.base.services import Services
-from mesh.state.disk.fork_gate import GATE
-from mesh.state.disk.index_files import IndexFiles
-from mesh.state.disk.volume import VolumeFull, directory_of, disk_space
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.writing.writer import LogWriter
-from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
-from mesh.transport.system import at_fork
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.state_config import TURN_NS_MAX
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.fork_gate import GATE
+from gossamer.mesh.state.disk.index_files import IndexFiles
+from gossamer.mesh.state.disk.volume import VolumeFull, directory_of, disk_space
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.writing.writer import LogWriter
+from gossamer.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
+from gossamer.transport.system import at_fork
 
 if TYPE_CHECKING:
-    from crdt.tables.index import Index
-    from crdt.tables.mirror import Mirror
-    from mesh.state.replica.statements import Statements
+    from gossamer.crdt.tables.index import Index
+    from gossamer.crdt.tables.mirror import Mirror
+    from gossamer.mesh.state.replica.statements import Statements
 
 STEPS_MAX = 16  # in one turn; the limit on time does not work in the simulator, whose clock stands still
 CHECK_AFTER_NS = 2 * SECOND  # keeps the check of a stored index from slowing the start of the program
@@ -40,11 +38,9 @@ CHECK_REST_MULTIPLE = 2  # that check uses at most a third of a core
 CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of a check
 CACHE_SHARE = 4  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
 
-host.provide(log.warning, threading.RLock)
-
 
 def _copy_keys_for_child() -> None:
-    if (views := sys.modules.get("crdt.tables.ids_view")) is not None:  # else no table has returned its keys
+    if (views := sys.modules.get("gossamer.crdt.tables.ids_view")) is not None:  # else no table has returned its keys
         views.detach_all()
 
 
@@ -75,7 +71,7 @@ class Indexes:
     def statements(self) -> Statements:
         """The SQL of this space. It is imported with the first table, so that a node starts sooner."""
         if self._statements is None:
-            from mesh.state.replica.statements import Statements
+            from gossamer.mesh.state.replica.statements import Statements
 
             files = None if self._is_closed else self._files  # a table can still be opened after the stop
             self._statements = Statements(self._services, self._state, self._writer, self, files)
@@ -198,7 +194,7 @@ class Indexes:
 
     def _open_file(self, mirror: Mirror[Index]) -> None:
         """Move the mirror from memory to its file. A damaged file is replaced."""
-        from crdt.tables.mirror_database import Failure
+        from gossamer.crdt.tables.mirror_database import Failure
 
         files = self._files
         assert files is not None
@@ -216,9 +212,9 @@ class Indexes:
         """Keep the rows of a large table across restarts, if this node has a disk."""
         if index.is_saved or not self._may_use_file:
             return
-        from crdt.tables.mirror_database import Failure
-        from crdt.tables.signature import signature_of
-        from mesh.state.disk.index_definition import VERSION, definition_of, has_own_code
+        from gossamer.crdt.tables.mirror_database import Failure
+        from gossamer.crdt.tables.signature import signature_of
+        from gossamer.mesh.state.disk.index_definition import VERSION, definition_of, has_own_code
 
         self._mirror = index.mirror
         if not index.mirror.is_in_file:

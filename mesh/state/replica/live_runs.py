@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from mesh.transport.base import MILLISECOND, SECOND, Env, Timer
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.tasks import start_later
+from gossamer.transport.base import MILLISECOND, SECOND, Env, Timer
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.tasks import start_later
 
 if TYPE_CHECKING:
-    from crdt.tables.sql_results import SqlResult
+    from gossamer.crdt.tables.sql_results import SqlResult
 
 PAUSE_NS_MIN = 20 * MILLISECOND  # between two runs of a live query, so that a burst of writes shares one
 PAUSE_NS_MAX = SECOND

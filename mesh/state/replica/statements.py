@@ -14,32 +14,32 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from crdt.core.errors import InvalidValue
-from crdt.core.marks import TABLE_MARKS
-from crdt.tables.cells import Cell
-from crdt.tables.index import Index
-from crdt.tables.rows import Rows
-from crdt.tables.sql_tables import TableModel, columns_of, parameter_cells
-from crdt.types.map import MapStore
-from mesh.base.callbacks import log
-from mesh.base.errors import Closed, TransactionSpansAwait
-from mesh.base.reader import Readers
-from mesh.state.base.services import Services
-from mesh.state.disk.fork_gate import GATE
-from mesh.state.disk.index_files import IndexFiles
-from mesh.state.disk.temporary_space import CHECK_NS_MIN, TemporarySpace
-from mesh.state.replica.live_runs import LiveResult, LiveRuns, OnSnapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.table_models import TableModels
-from mesh.state.replica.writing.writer import LogWriter
-from mesh.transport.base import SECOND, StorageFault, Thread, Timer
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.index import Index
+from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.sql_tables import TableModel, columns_of, parameter_cells
+from gossamer.crdt.types.map import MapStore
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.errors import Closed, TransactionSpansAwait
+from gossamer.mesh.base.reader import Readers
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.fork_gate import GATE
+from gossamer.mesh.state.disk.index_files import IndexFiles
+from gossamer.mesh.state.disk.temporary_space import CHECK_NS_MIN, TemporarySpace
+from gossamer.mesh.state.replica.live_runs import LiveResult, LiveRuns, OnSnapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.table_models import TableModels
+from gossamer.mesh.state.replica.writing.writer import LogWriter
+from gossamer.transport.base import SECOND, StorageFault, Thread, Timer
+from gossamer.transport.bounded_dict import BoundedDict
 
 # These load SQLite, which a program that only opens a table does not need yet.
 if TYPE_CHECKING:
-    from crdt.tables.mirror_database import Snapshot
-    from crdt.tables.sql_results import SqlResult
-    from crdt.tables.statement import Checked
+    from gossamer.crdt.tables.mirror_database import Snapshot
+    from gossamer.crdt.tables.sql_results import SqlResult
+    from gossamer.crdt.tables.statement import Checked
 
 T = TypeVar("T")
 
@@ -70,7 +70,7 @@ class Request:
     @classmethod
     def of(cls, text: str, parameters: Sequence[Any], models: Callable[[], Mapping[str, TableModel]]) -> Request:
         """Convert the parameters like columns. Raises ``InvalidValue``."""
-        from crdt.tables.statement import STATEMENT_BYTES_MAX
+        from gossamer.crdt.tables.statement import STATEMENT_BYTES_MAX
 
         if not isinstance(text, str):
             raise InvalidValue(f"a statement must be a string, got {type(text).__name__}")
@@ -178,7 +178,7 @@ class Statements:
         *,
         is_repeat: bool = False,
     ) -> SqlResult:
-        from crdt.tables.sql_results import SqlResult
+        from gossamer.crdt.tables.sql_results import SqlResult
 
         async def attempt() -> SqlResult:
             job = _Job(is_repeat=is_repeat)
@@ -195,8 +195,8 @@ class Statements:
 
     async def copy_to(self, path: Path) -> None:
         """Write one snapshot of the program's tables into a new SQLite file."""
-        from crdt.tables.statement import unreadable_tables
-        from mesh.state.disk.sqlite_copy import require_absent, write_copy
+        from gossamer.crdt.tables.statement import unreadable_tables
+        from gossamer.mesh.state.disk.sqlite_copy import require_absent, write_copy
 
         self._require_committed()
         require_absent(path)
@@ -231,7 +231,7 @@ class Statements:
             log.warning("the copy %s is empty, since this program has opened no table: %s", path, remedy)
 
     async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        from crdt.tables.statement import MirrorDamaged
+        from gossamer.crdt.tables.statement import MirrorDamaged
 
         try:
             return await attempt()
@@ -267,7 +267,7 @@ class Statements:
 
     async def _check(self, request: Request) -> tuple[Checked, dict[str, TableModel]]:
         """Return the compiled statement, and the models of the tables that it reads."""
-        from crdt.tables.statement import check
+        from gossamer.crdt.tables.statement import check
 
         self._require_committed()
         models = dict(request.models())
@@ -334,8 +334,8 @@ class Statements:
 
     def _snapshot(self, indexes: list[Index]) -> tuple[Snapshot, dict[str, str]]:
         """Return the present state of ``indexes``, and a view for each."""
-        from crdt.tables.mirror_database import Connection, Snapshot
-        from crdt.tables.statement import view
+        from gossamer.crdt.tables.mirror_database import Connection, Snapshot
+        from gossamer.crdt.tables.statement import view
 
         if not indexes:
             return Snapshot(Connection(), None), {}
@@ -413,7 +413,7 @@ class Statements:
         job.timer = self._env.call_at(min(due_ns, deadline_ns), partial(self._enforce_limits, job, deadline_ns))
 
     def _execute(self, job: _Job, views: dict[str, str], checked: Checked, parameters: Sequence[Cell]) -> Any:
-        from crdt.tables.statement import PROGRESS_STEPS, run
+        from gossamer.crdt.tables.statement import PROGRESS_STEPS, run
 
         began_ns = self._env.mono()
         steps = 0

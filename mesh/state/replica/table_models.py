@@ -6,15 +6,15 @@ from contextlib import suppress
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
-from crdt.tables.model import Model
-from crdt.tables.outline import outline_of
-from crdt.tables.outlined_model import outlined_model
-from crdt.tables.sql_tables import TableModel
-from mesh.base.callbacks import log
-from mesh.state.disk.index_files import IndexFiles
-from mesh.transport.base import SECOND, Env, Timer
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.tables.model import Model
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.outlined_model import outlined_model
+from gossamer.crdt.tables.sql_tables import TableModel
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.state.disk.index_files import IndexFiles
+from gossamer.transport.base import SECOND, Env, Timer
+from gossamer.transport.bounded_dict import BoundedDict
 
 REMEMBERED_MAX = 1024  # tables; beyond that, the one that was given a model first is forgotten
 SAVE_EVERY_NS = SECOND  # at most; clients with two versions of a model may take turns

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 
-from crdt import Document
-from crdt.engine.events import Event
-from mesh.base.reader import Reader, Readers
+from gossamer.crdt import Document
+from gossamer.crdt.engine.events import Event
+from gossamer.mesh.base.reader import Reader, Readers
 
 Place = tuple[str, tuple[object, ...], str]
 

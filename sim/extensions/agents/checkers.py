@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from sim.base.verdict import Violated
+from gossamer.sim.base.verdict import Violated
 
 
 def is_directory_right(world: Any) -> bool:

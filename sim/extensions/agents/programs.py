@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from mesh import Node
-from mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.node import Node
 
 
 def parts_of(node: Node) -> list[str]:

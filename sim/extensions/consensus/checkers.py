@@ -9,10 +9,10 @@ from bisect import bisect_right
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from mesh.extensions.consensus.raft.interface import Role
-from mesh.extensions.consensus.raft.machine import Raft
-from mesh.extensions.consensus.raft.wire import Config, LogEntry, ServerId
-from sim.base.verdict import Violated
+from gossamer.mesh.extensions.consensus.raft.interface import Role
+from gossamer.mesh.extensions.consensus.raft.machine import Raft
+from gossamer.mesh.extensions.consensus.raft.wire import Config, LogEntry, ServerId
+from gossamer.sim.base.verdict import Violated
 
 
 class _KnownEntry(NamedTuple):

@@ -8,13 +8,13 @@ from dataclasses import replace
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, NoQuorum, VersionMismatch
-from sim.base.verdict import Violated
-from sim.checkers.linearizability import Answer, Operation, linearizable
+from gossamer.mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, NoQuorum, VersionMismatch
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.linearizability import Answer, Operation, linearizable
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+    from gossamer.sim.node import SimNode
+    from gossamer.sim.world import World
 
 TTL_S = 1.5
 TIMEOUT_S = 2.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.extensions.consensus.embedded.machine import KeyValueMachine
-from mesh.extensions.consensus.group.replica import Replica
-from mesh.transport.upkeep import Upkeep, UpkeepCall
+from gossamer.mesh.extensions.consensus.embedded.machine import KeyValueMachine
+from gossamer.mesh.extensions.consensus.group.replica import Replica
+from gossamer.transport.upkeep import Upkeep, UpkeepCall
 
 
 def may_skip(marks: Sequence[object]) -> bool:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from mesh.extensions.consensus.base.backend import Delete, Outcome, Put
-from mesh.extensions.consensus.recipes.keys import KeyValues
-from mesh.extensions.consensus.recipes.lease import Claim
-from mesh.extensions.consensus.recipes.lock import Lock
-from mesh.extensions.consensus.recipes.values import decode_value
-from sim.tools.taps.timeline import Timeline, brief
-from sim.tools.taps.writes import is_internal
+from gossamer.mesh.extensions.consensus.base.backend import Delete, Outcome, Put
+from gossamer.mesh.extensions.consensus.recipes.keys import KeyValues
+from gossamer.mesh.extensions.consensus.recipes.lease import Claim
+from gossamer.mesh.extensions.consensus.recipes.lock import Lock
+from gossamer.mesh.extensions.consensus.recipes.values import decode_value
+from gossamer.sim.tools.taps.timeline import Timeline, brief
+from gossamer.sim.tools.taps.writes import is_internal
 
 
 def tap(timeline: Timeline) -> None:

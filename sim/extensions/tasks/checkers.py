@@ -6,11 +6,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from sim.base.verdict import Violated
-from sim.world import World
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.world import World
 
 if TYPE_CHECKING:
-    from mesh import TaskEvent, TaskHandle
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.journal.status import TaskEvent
 
 ENDS = frozenset({"completed", "failed", "canceled", "rejected"})
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from mesh.extensions.tasks.engine import Engine
-from mesh.extensions.tasks.journal import entries
-from mesh.extensions.tasks.journal.interface import TaskJournal, Write
-from mesh.extensions.tasks.journal.large_values import shown
-from sim.tools.taps.timeline import Timeline, brief
+from gossamer.mesh.extensions.tasks.engine import Engine
+from gossamer.mesh.extensions.tasks.journal import entries
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal, Write
+from gossamer.mesh.extensions.tasks.journal.large_values import shown
+from gossamer.sim.tools.taps.timeline import Timeline, brief
 
 ID_CHARS = 6
 

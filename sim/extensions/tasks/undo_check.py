@@ -7,15 +7,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from mesh import Node, TaskHandle
-    from mesh.extensions.tasks.journal.status import Status
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.journal.status import Status
+    from gossamer.mesh.node import Node
 
 POLL_S = 0.5  # it doubles, since each check interrupts the skipping of idle time
 
 
 async def undo_problem(node: Node, id: str, within: float) -> str:
     """Describe an undo of this task or one below it that does not complete, or not twice. Returns "" if all do."""
-    from mesh import UnknownTask
+    from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
 
     task = node.task(id)
     try:
@@ -40,7 +41,7 @@ async def undo_problem(node: Node, id: str, within: float) -> str:
 
 async def _at_rest(task: TaskHandle, within: float) -> Status:
     """Return the status when the task and its undos have ended, or after ``within`` seconds."""
-    from mesh import KeepersUnreachable
+    from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
 
     pause_s = POLL_S
     while True:

@@ -10,9 +10,10 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Any, Final, TextIO
 
-from sim.base.place import is_of_library, line_of
-from sim.machine.machine import current_machine
-from sim.tools.taps.timeline import TEXT_CHARS_MAX, Timeline, TimelineEvent, shorten
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.sim.base.place import is_of_library, line_of
+from gossamer.sim.machine.machine import current_machine
+from gossamer.sim.tools.taps.timeline import TEXT_CHARS_MAX, Timeline, TimelineEvent, shorten
 
 LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR, "critical": logging.CRITICAL}
 COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
@@ -61,7 +62,7 @@ def _tap_silenced(timeline: Timeline, name: str, level: int) -> None:
 def _is_library(logger: str) -> bool:
     package = logger.partition(".")[0]
     file = getattr(sys.modules.get(package), "__file__", None)
-    return package == "gossamer" or (package != "__main__" and file is not None and is_of_library(file))
+    return is_own_code(package) or (package != "__main__" and file is not None and is_of_library(file))
 
 
 def _format(message: object, values: object) -> str:

@@ -16,9 +16,9 @@ from itertools import chain, cycle, repeat
 from typing import Any
 from uuid import UUID
 
-from mesh.transport.bounded_dict import BoundedDict
-from sim.servers import pgwire, resp
-from sim.tools.taps.timeline import brief, shorten
+from gossamer.sim.servers import pgwire, resp
+from gossamer.sim.tools.taps.timeline import brief, shorten
+from gossamer.transport.bounded_dict import BoundedDict
 
 START_BYTES_MAX = 8192  # decoded of each message
 PARTS_MAX = 8  # statements or replies that are shown of one write

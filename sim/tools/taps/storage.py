@@ -7,12 +7,12 @@ import traceback
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from sim.base.place import is_of_library
-from sim.machine.file_system import FileSystem
-from sim.tools.taps.timeline import Timeline
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.machine.file_system import FileSystem
+from gossamer.sim.tools.taps.timeline import Timeline
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from gossamer.sim.world import World
 
 
 def tap_storage(timeline: Timeline, world: World[Any]) -> None:

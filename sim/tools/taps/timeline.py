@@ -14,10 +14,10 @@ from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
-from sim.base.occurrence import OWNER
-from sim.loop.loop import SimLoop
-from sim.machine.machine import current_machine
-from sim.process.children import child_of
+from gossamer.sim.base.occurrence import OWNER
+from gossamer.sim.loop.loop import SimLoop
+from gossamer.sim.machine.machine import current_machine
+from gossamer.sim.process.children import child_of
 
 EVENTS_MAX: Final = 200_000  # older events are dropped
 TEXT_CHARS_MAX: Final = 4000  # enough for a traceback

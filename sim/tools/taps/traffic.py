@@ -14,19 +14,19 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from mesh.transport.base import DialFailed
-from mesh.transport.bounded_dict import BoundedDict
-from sim.machine.dial import split
-from sim.machine.stream import Flow, SimConduit
-from sim.servers.postgres import Postgres
-from sim.servers.server import Installation, Server
-from sim.sockets.connection import Connection, os_error
-from sim.sockets.names import Address
-from sim.sockets.segments import TLS_HEADER
-from sim.sockets.tcp import TcpSocket, connect_error
-from sim.tools.taps.statements import PostgresDialogue, RedisDialogue
-from sim.tools.taps.storage import calling_line
-from sim.tools.taps.timeline import EVENTS_MAX, VALUE_CHARS_MAX, Timeline, shorten
+from gossamer.sim.machine.dial import split
+from gossamer.sim.machine.stream import Flow, SimConduit
+from gossamer.sim.servers.postgres import Postgres
+from gossamer.sim.servers.server import Installation, Server
+from gossamer.sim.sockets.connection import Connection, os_error
+from gossamer.sim.sockets.names import Address
+from gossamer.sim.sockets.segments import TLS_HEADER
+from gossamer.sim.sockets.tcp import TcpSocket, connect_error
+from gossamer.sim.tools.taps.statements import PostgresDialogue, RedisDialogue
+from gossamer.sim.tools.taps.storage import calling_line
+from gossamer.sim.tools.taps.timeline import EVENTS_MAX, VALUE_CHARS_MAX, Timeline, shorten
+from gossamer.transport.base import DialFailed
+from gossamer.transport.bounded_dict import BoundedDict
 
 REQUEST: Final = re.compile(rb"([A-Z]+ \S+) HTTP/1\.[01]\r\n")
 RESPONSE: Final = re.compile(rb"HTTP/1\.[01] (\d{3}[^\r\n]*)\r\n")

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Mapping
 from operator import length_hint
 from typing import Any
 
-from crdt.core.event import Event
-from crdt.engine.change import Change
-from mesh.core.handles import OWN_SPACES
-from mesh.state.replica.replica import Replica
-from mesh.state.store import Store
-from sim.tools.taps.timeline import EVENTS_MAX, Timeline, brief, machine_of
+from gossamer.crdt.core.event import Event
+from gossamer.crdt.engine.change import Change
+from gossamer.mesh.core.handles import OWN_SPACES
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.mesh.state.store import Store
+from gossamer.sim.tools.taps.timeline import EVENTS_MAX, Timeline, brief, machine_of
 
 LARGE_ELEMENTS_MAX = 1_000_000  # read from large collections in one run; to read each in full would be quadratic
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 from typing import Any, NamedTuple
 
-from crdt.table_files.reading import open_table
-from crdt.table_files.records import ImportedRecord
+from gossamer.crdt.table_files.reading import open_table
+from gossamer.crdt.table_files.records import ImportedRecord
 
 
 class WholeTable(NamedTuple):

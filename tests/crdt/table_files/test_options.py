@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.table_files.problems import BadFile
-from crdt.table_files.times import check_date_format
-from crdt.tables.model import model_of
+from gossamer.crdt.table_files.problems import BadFile
+from gossamer.crdt.table_files.times import check_date_format
+from gossamer.crdt.tables.model import model_of
 from tests.crdt.table_files.support import read_table
 from tests.crdt.table_files.test_workbooks import saved, workbook_of  # skips without openpyxl
 

@@ -10,8 +10,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 import pytest
 
-from crdt.table_files.problems import BadFile
-from crdt.tables.model import model_of
+from gossamer.crdt.table_files.problems import BadFile
+from gossamer.crdt.tables.model import model_of
 from tests.crdt.table_files.support import read_table
 from tests.crdt.table_files.test_round_trip import Level, Line, Payment
 

@@ -20,10 +20,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt import Counter, Text
-from crdt.table_files.columns import Columns, id_column_beside
-from crdt.table_files.writing import CsvWriter, JsonLinesWriter
-from crdt.tables.model import model_of
+from gossamer.crdt import Counter, Text
+from gossamer.crdt.table_files.columns import Columns, id_column_beside
+from gossamer.crdt.table_files.writing import CsvWriter, JsonLinesWriter
+from gossamer.crdt.tables.model import model_of
 from tests.crdt.table_files.support import read_table
 
 

@@ -13,8 +13,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from crdt.table_files.problems import BadFile
-from crdt.table_files.reading import open_table
+from gossamer.crdt.table_files.problems import BadFile
+from gossamer.crdt.table_files.reading import open_table
 from tests.crdt.table_files.support import read_table
 from tests.crdt.table_files.test_round_trip import PROOF, SALES, SAVINGS, Sale, Saving
 
@@ -27,8 +27,8 @@ class Reading:
 
 
 def shrink(patch: pytest.MonkeyPatch, block_bytes: int, batch_rows: int) -> None:
-    patch.setattr("crdt.table_files.source.BLOCK_BYTES", block_bytes)
-    patch.setattr("crdt.table_files.sheet.BATCH_ROWS", batch_rows)
+    patch.setattr("gossamer.crdt.table_files.source.BLOCK_BYTES", block_bytes)
+    patch.setattr("gossamer.crdt.table_files.sheet.BATCH_ROWS", batch_rows)
 
 
 def outcome(content: bytes, cls: Any, id_name: str | None = None) -> Any:
@@ -100,7 +100,7 @@ def test_a_problem_is_found_across_batches(last: bytes, text: str, monkeypatch: 
 def test_an_endless_row_is_refused(content: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     shrink(monkeypatch, 16, 2)
     for module in ("csv_rows", "json_rows"):
-        monkeypatch.setattr(f"crdt.table_files.{module}.ROW_CHARS_MAX", 100)
+        monkeypatch.setattr(f"gossamer.crdt.table_files.{module}.ROW_CHARS_MAX", 100)
     assert text in outcome(content, Reading)[0]
 
 
@@ -117,7 +117,7 @@ def test_memory_does_not_grow_with_the_file(
     start: bytes, row: bytes, end: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shrink(monkeypatch, 512, 32)
-    monkeypatch.setattr("crdt.table_files.decoding.HEAD_CHARS", 512)
+    monkeypatch.setattr("gossamer.crdt.table_files.decoding.HEAD_CHARS", 512)
 
     def peak_bytes(count: int) -> int:
         file = io.BytesIO(start + b"".join(row % number for number in range(count)) + end)

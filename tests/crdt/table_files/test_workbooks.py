@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from crdt.table_files.problems import BadFile
-from crdt.tables.model import model_of
+from gossamer.crdt.table_files.problems import BadFile
+from gossamer.crdt.tables.model import model_of
 from tests.crdt.table_files.support import read_table
 from tests.crdt.table_files.test_reading import Day
 
@@ -147,8 +147,8 @@ def test_one_of_several_sheets_has_to_be_named() -> None:
     ids=["zip bomb", "entities", "cut", "far row"],
 )
 def test_a_hostile_workbook_is_refused(old: bytes, new: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("crdt.table_files.workbook_rows.SMALL_BYTES", 1 << 20)
-    monkeypatch.setattr("crdt.table_files.workbook_rows.SHEET_ROWS_MAX", 100)
+    monkeypatch.setattr("gossamer.crdt.table_files.workbook_rows.SMALL_BYTES", 1 << 20)
+    monkeypatch.setattr("gossamer.crdt.table_files.workbook_rows.SHEET_ROWS_MAX", 100)
     with pytest.raises(BadFile, match=text):
         values(edited(saved(column(1)), SHEET, old, new), int)
 

@@ -10,14 +10,14 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from crdt import Change, Document
-from mesh.base import messages as m
-from mesh.base.wire import decode, encode
-from mesh.transport.base import Conduit, Lane
-from mesh.transport.frame import GENESIS, SignedFrame, is_signed_frame, seal
-from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
-from mesh.transport.system_env import SystemEnv
+from gossamer.crdt import Change, Document
+from gossamer.mesh.base import messages as m
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.transport.base import Conduit, Lane
+from gossamer.transport.frame import GENESIS, SignedFrame, is_signed_frame, seal
+from gossamer.transport.identity import Identity, Mesh, NodeId
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.system_env import SystemEnv
 from tests import inside
 from tests.lan.hostile.outsider import knock
 from tests.lan.lan import Host, bound

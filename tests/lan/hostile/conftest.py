@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.outsider import world
 from tests.lan.lan import Loopback
 

@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from mesh.transport.base import Conduit
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.base import Conduit
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.outsider import conduit_to, host_and_port
 
 

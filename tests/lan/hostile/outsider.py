@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.transport.base import SECOND, Conduit, DialFailed
-from mesh.transport.identity import Identity, Mesh
-from mesh.transport.link import EstablishedLink
-from mesh.transport.mesh_keys import admission
-from mesh.transport.opening import Opening, Refusal
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.base import SECOND, Conduit, DialFailed
+from gossamer.transport.identity import Identity, Mesh
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.mesh_keys import admission
+from gossamer.transport.opening import Opening, Refusal
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.lan import bound
 
 BOMBS = [

@@ -8,13 +8,13 @@ import random
 
 import pytest
 
-from mesh.base import messages as m
-from mesh.base.wire import encode
-from mesh.protocol import record
-from mesh.transport.base import FRAME_BYTES_MAX, Lane
-from mesh.transport.frame import parse
-from mesh.transport.identity import Identity, NodeId
-from mesh.transport.system_env import SystemEnv
+from gossamer.mesh.base import messages as m
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol import record
+from gossamer.transport.base import FRAME_BYTES_MAX, Lane
+from gossamer.transport.frame import parse
+from gossamer.transport.identity import Identity, NodeId
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.byzantine_member import Liar, vector_of
 from tests.lan.hostile.outsider import BOMBS, secret_mesh
 from tests.lan.hostile.victim import unmoved

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mesh.base import messages as m
-from mesh.base.wire import encode
-from mesh.protocol import record
-from mesh.transport.base import Lane
-from mesh.transport.identity import Identity, Origin
-from mesh.transport.system_env import SystemEnv
+from gossamer.mesh.base import messages as m
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol import record
+from gossamer.transport.base import Lane
+from gossamer.transport.identity import Identity, Origin
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.byzantine_member import Liar
 from tests.lan.hostile.outsider import secret_mesh
 from tests.lan.hostile.victim import unmoved

@@ -9,7 +9,7 @@ import struct
 
 import pytest
 
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.byzantine_member import Liar
 from tests.lan.hostile.outsider import BOMBS, UPGRADE, Raw, Stranger, secret_mesh, websocket_frame
 from tests.lan.hostile.victim import unmoved

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from mesh.transport.handshake import Handshake
-from mesh.transport.identity import Identity
-from mesh.transport.opening import Refusal
-from mesh.transport.system_env import SystemEnv
+from gossamer.transport.handshake import Handshake
+from gossamer.transport.identity import Identity
+from gossamer.transport.opening import Refusal
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.outsider import Stranger, knock, secret_mesh
 from tests.lan.hostile.victim import refused, unmoved
 from tests.lan.lan import ROOT, SECRET, Host, Loopback, bound, eventually

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from mesh.base import messages as m
-from mesh.base.wire import encode
-from mesh.transport.base import Lane
-from mesh.transport.errors import BadProof
-from mesh.transport.identity import Identity
-from mesh.transport.link import EstablishedLink
-from mesh.transport.opening import Opening
-from mesh.transport.system_env import SystemEnv
+from gossamer.mesh.base import messages as m
+from gossamer.mesh.base.wire import encode
+from gossamer.transport.base import Lane
+from gossamer.transport.errors import BadProof
+from gossamer.transport.identity import Identity
+from gossamer.transport.link import EstablishedLink
+from gossamer.transport.opening import Opening
+from gossamer.transport.system_env import SystemEnv
 from tests.lan.hostile.byzantine_member import Liar, vector_of
 from tests.lan.hostile.interceptors import Middle, Tap
 from tests.lan.hostile.outsider import Raw, Stranger, secret_mesh

@@ -10,18 +10,18 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from crdt import Document
-from mesh import Member
-from mesh.base.errors import HandlerFailed, UnknownMember
-from mesh.control.extension import ClientsExtension
-from mesh.control.node_requests import Process
-from mesh.control.server import ControlServer
-from mesh.core.extension import Reports
-from mesh.core.metrics import Metrics
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.tasks.loader import TasksLoader
-from mesh.transport.identity import NodeId
+from gossamer import Member
+from gossamer.crdt import Document
+from gossamer.mesh.base.errors import HandlerFailed, UnknownMember
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.control.node_requests import Process
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.core.extension import Reports
+from gossamer.mesh.core.metrics import Metrics
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.tasks.loader import TasksLoader
+from gossamer.transport.identity import NodeId
 
 ME, OTHER = NodeId(bytes(range(32))), NodeId(bytes(range(1, 33)))
 EXTENSIONS = AgentsExtension, TasksLoader, BlobsExtension  # their requests are read, and not answered

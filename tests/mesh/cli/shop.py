@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from mesh import Agent, TaskContext
+from gossamer import Agent, TaskContext
 
 agent = Agent("shop")
 

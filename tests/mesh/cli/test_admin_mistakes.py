@@ -14,18 +14,18 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from mesh.cli.commands import admin as admin_commands
-from mesh.cli.commands.grants import grant
-from mesh.cli.input.key_files import write_key
-from mesh.cli.input.times import now_ms
-from mesh.control.errors import ControlError
-from mesh.core.diagnosis import _first_remedy
-from mesh.extensions.audit.cli import commands as audit_commands
-from mesh.state.disk.memory import open_storage
-from mesh.transport.identity import Identity
-from mesh.trust.invite import Invite
-from mesh.trust.statements import Grant, Privacy, Withdrawal
-from mesh.trust.trust import Trust
+from gossamer.mesh.cli.commands import admin as admin_commands
+from gossamer.mesh.cli.commands.grants import grant
+from gossamer.mesh.cli.input.key_files import write_key
+from gossamer.mesh.cli.input.times import now_ms
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.core.diagnosis import _first_remedy
+from gossamer.mesh.extensions.audit.cli import commands as audit_commands
+from gossamer.mesh.state.disk.memory import open_storage
+from gossamer.mesh.trust.invite import Invite
+from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import Identity
 from tests.fuzz.trust import ADMIN, HALL, INVITE, MEMBERS
 
 
@@ -81,7 +81,7 @@ def test_grants_that_do_not_mean_what_they_seem_to(trust: Trust) -> None:
 def test_a_misspelled_event_does_not_look_like_a_clean_log(monkeypatch: pytest.MonkeyPatch) -> None:
     entry = SimpleNamespace(seq=1, at_ms=0, event="access.denied", fields={})
     monkeypatch.setattr(audit_commands, "_open", lambda *_, **__: (None, [""]))
-    monkeypatch.setattr("mesh.extensions.audit.chain.read_entry", lambda _: entry)
+    monkeypatch.setattr("gossamer.mesh.extensions.audit.chain.read_entry", lambda _: entry)
     assert "events are: access.denied" in run(audit_commands.show, "--event denyed")
     assert "no event" not in run(audit_commands.show, "--event denied --since 1d")
 
@@ -127,7 +127,7 @@ def test_an_old_name_does_not_revoke_the_member_that_had_it(trust: Trust) -> Non
 
 @pytest.mark.parametrize("words", ["--task a", "--all"])
 def test_grants_change_also_through_a_node_that_is_behind(trust: Trust, words: str, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.cli.commands.grants.now_ms", count(1000, 10).__next__)
+    monkeypatch.setattr("gossamer.mesh.cli.commands.grants.now_ms", count(1000, 10).__next__)
     run(grant, "give ann --task a --task b")
     missed = [Withdrawal(each.id, b"", 1001, True) for each in trust.rights("ann")]
     only_at_office = [*map(ADMIN.sign, [*missed, Grant("ann", "task", "a", "write", 1002)])]
@@ -178,7 +178,7 @@ def test_a_limit_that_the_role_overrides_is_reported(trust: Trust, what: str) ->
 
 
 def test_a_grant_counts_after_a_withdrawal_with_a_clock_that_was_ahead(trust: Trust, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.cli.commands.grants.now_ms", iter([10, 9000, 20]).__next__)
+    monkeypatch.setattr("gossamer.mesh.cli.commands.grants.now_ms", iter([10, 9000, 20]).__next__)
     for verb in ("give", "withdraw", "give"):
         run(grant, f"{verb} hall --task a")
     assert trust.allows(HALL.id, "task", "a")

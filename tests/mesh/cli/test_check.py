@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh.base.urls.url import hide_passwords
-from mesh.trust.admin_key import AdminKey
+from gossamer.mesh.base.urls.url import hide_passwords
+from gossamer.mesh.trust.admin_key import AdminKey
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.cli.test_up import process
 

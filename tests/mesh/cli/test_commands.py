@@ -17,8 +17,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from mesh import Member
-from mesh.cli.__main__ import run
+from gossamer import Member
+from gossamer.mesh.cli.__main__ import run
 from tests import inside
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import ME, FakeNode, served
@@ -284,7 +284,7 @@ def test_the_client_of_local_commands_is_light() -> None:
 def test_help_is_quick_and_light() -> None:
     """0.15 s is the promise, and 0.07 what is seen: two thirds of it are click, and it loads little besides. (Counted,
     not timed: a busy machine must not fail this.)"""
-    help_loads = loaded_by("from mesh.cli.__main__ import run; run(['--help'])")
+    help_loads = loaded_by("from gossamer.mesh.cli.__main__ import run; run(['--help'])")
     heavy = {
         "aiohttp",
         "zeroconf",
@@ -303,13 +303,19 @@ def test_help_is_quick_and_light() -> None:
         "import __future__, binascii, click, gc, importlib.util, json, math, pathlib, shlex, signal, unicodedata;"
         "click.Group().main(['--help'], standalone_mode=False)"
     )
-    besides = {each for each in help_loads - libraries if not each.startswith("mesh.cli")}
+    besides = {each for each in help_loads - libraries if not each.startswith("gossamer.mesh.cli")}
     # Every command prepares its output for the system's console.
-    besides -= {"mesh.transport", "mesh.transport.system", "mesh.transport.system.console", "resource", "select"}
+    besides -= {
+        "gossamer.transport",
+        "gossamer.transport.system",
+        "gossamer.transport.system.console",
+        "resource",
+        "select",
+    }
     declarations = {each for each in besides if re.fullmatch(r"mesh\.extensions(\.\w+(\.cli.*)?)?", each)}
-    packages = {"crdt", "crdt.core", "mesh", "mesh.base", "mesh.compat", "mesh.control"}
-    small = {"crdt.compat", "mesh.compat.old_paths", "mesh.compat.second_names", "mesh.control.errors"}
-    small.add("crdt.core.name_table")
+    packages = {"crdt", "gossamer.crdt.core", "mesh", "gossamer.mesh.base", "mesh.compat", "gossamer.mesh.control"}
+    small = {"crdt.compat", "mesh.compat.old_paths", "mesh.compat.second_names", "gossamer.mesh.control.errors"}
+    small.add("gossamer.crdt.core.name_table")
     small |= {f"mesh.base.{each}" for each in ("escaping", "extensions", "manifest", "sizes")}
     assert besides - declarations - packages == small
 
@@ -341,7 +347,7 @@ async def test_a_shell_completes_keys_of_the_running_node(node: FakeNode) -> Non
 
 
 def test_no_help_is_cut_or_wider_than_a_terminal() -> None:
-    from mesh.cli.commands.root import gossamer as root
+    from gossamer.mesh.cli.commands.root import gossamer as root
 
     helps = [["--help"], ["sim", "--help"], *([name, "--help"] for name in root.list_commands(click.Context(root)))]
     for each in helps:
@@ -352,7 +358,7 @@ def test_no_help_is_cut_or_wider_than_a_terminal() -> None:
 
 
 def test_every_command_is_in_a_section_of_the_help() -> None:
-    from mesh.cli.commands.root import gossamer as root
+    from gossamer.mesh.cli.commands.root import gossamer as root
 
     for group in (root, root.commands["task"]):
         assert {*group.commands} <= {*group.list_commands(click.Context(group))}
@@ -367,7 +373,7 @@ def flags_by_heading(command: click.Command) -> dict[str, list[str]]:
 
 @pytest.mark.parametrize("name", ["up", "run"])
 def test_help_lists_each_option_once_by_topic_with_the_main_ones_first(name: str) -> None:
-    from mesh.cli.commands.root import gossamer as root
+    from gossamer.mesh.cli.commands.root import gossamer as root
 
     command = root.commands[name]
     sections = flags_by_heading(command)
@@ -382,8 +388,8 @@ def test_help_lists_each_option_once_by_topic_with_the_main_ones_first(name: str
 
 
 def test_a_plugin_names_its_own_section_of_the_help() -> None:
-    from mesh.cli.config.command import MemberCommand
-    from mesh.cli.process.plugin import Plugin, options_of, sections_of
+    from gossamer.mesh.cli.config.command import MemberCommand
+    from gossamer.mesh.cli.process.plugin import Plugin, options_of, sections_of
 
     class Greetings(Plugin):
         section = "Greetings"
@@ -402,7 +408,7 @@ def test_a_plugin_names_its_own_section_of_the_help() -> None:
 
 
 def test_every_command_is_on_its_page() -> None:
-    from mesh.cli.commands.root import gossamer as root
+    from gossamer.mesh.cli.commands.root import gossamer as root
 
     generate = runpy.run_path(str(ROOT / "docs/hooks/commands.py"))["on_page_markdown"]
     file = SimpleNamespace(src_uri="reference/commands.md")
@@ -432,7 +438,7 @@ def test_version() -> None:
 @pytest.mark.posix
 def test_a_reader_that_has_enough_is_no_error() -> None:
     done = subprocess.run(
-        f"{sys.executable} -m mesh.cli completion bash | head -c 1", shell=True, capture_output=True, text=True,
+        f"{sys.executable} -m gossamer.mesh.cli completion bash | head -c 1", shell=True, capture_output=True, text=True,
         timeout=NEVER_S, check=True, cwd=ROOT,
     )  # fmt: skip
     assert done.stderr == ""

@@ -16,9 +16,9 @@ import click
 import pytest
 
 from gossamer import NodeConfig
-from mesh.base.urls.url import Url
-from mesh.cli.commands.root import gossamer
-from mesh.control.errors import Misused
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.cli.commands.root import gossamer
+from gossamer.mesh.control.errors import Misused
 
 Parse = Callable[..., dict[str, Any]]
 
@@ -31,7 +31,7 @@ def parse(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Parse:
     """What the function of a command is called with."""
     for variable in [name for name in os.environ if name.startswith("GOSSAMER_")]:
         monkeypatch.delenv(variable)
-    monkeypatch.setattr("mesh.cli.output.logs.show_logs", lambda *_: None)
+    monkeypatch.setattr("gossamer.mesh.cli.output.logs.show_logs", lambda *_: None)
 
     def parse(*flags: str, toml: str = "", command: str = "up", **variables: str) -> dict[str, Any]:
         (file := tmp_path / "node.toml").write_text(toml, encoding="utf-8")

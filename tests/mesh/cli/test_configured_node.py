@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from gossamer import Node
-from mesh.cli.commands.root import gossamer as root
-from mesh.control.data_directories import announce, data_directory, names_after
+from gossamer.mesh.cli.commands.root import gossamer as root
+from gossamer.mesh.control.data_directories import announce, data_directory, names_after
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_config import Parse, parse
 from tests.mesh.cli.test_exports import LOCAL, Capture, folder, serving

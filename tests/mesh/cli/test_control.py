@@ -15,17 +15,17 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from mesh.base.version import own_version
-from mesh.cli.output.member_names import MemberNames
-from mesh.control import requests
-from mesh.control.async_client import AsyncClient
-from mesh.control.connection import Client
-from mesh.control.data_directories import SOCKET, socket_of
-from mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
-from mesh.control.server import ENVELOPE_BYTES
-from mesh.control.session import Kind, pack, unpack
-from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.cli.output.member_names import MemberNames
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.data_directories import SOCKET, socket_of
+from gossamer.mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
+from gossamer.mesh.control.server import ENVELOPE_BYTES
+from gossamer.mesh.control.session import Kind, pack, unpack
+from gossamer.mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
+from gossamer.transport.identity import NodeId, Origin
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
 
@@ -278,7 +278,7 @@ async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
 
 @pytest.mark.posix
 async def test_beyond_the_bound_a_client_is_told_to_come_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.control.server.CLIENTS_MAX", 2)
+    monkeypatch.setattr("gossamer.mesh.control.server.CLIENTS_MAX", 2)
     async with served(tmp_path):
         held = [await asyncio.open_unix_connection(tmp_path / SOCKET) for _ in range(2)]
         with pytest.raises(Refused, match="already running"):

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mesh.control.async_client import AsyncClient
-from mesh.control.connection import Client
-from mesh.control.data_directories import SOCKET
-from mesh.control.errors import ConnectionLost
-from mesh.control.session import Kind, pack
-from mesh.control.socket_session import HELLO, frame
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.data_directories import SOCKET
+from gossamer.mesh.control.errors import ConnectionLost
+from gossamer.mesh.control.session import Kind, pack
+from gossamer.mesh.control.socket_session import HELLO, frame
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import FakeNode, served
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from gossamer import Node
-from mesh.control.data_directories import SOCKET
-from mesh.control.server import ControlServer
-from mesh.control.socket_session import HELLO, frame
+from gossamer.mesh.control.data_directories import SOCKET
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.socket_session import HELLO, frame
 
 
 @pytest.mark.posix

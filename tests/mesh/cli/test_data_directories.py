@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.cli.__main__ import run
-from mesh.control import data_directories
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.control import data_directories
 
 names = st.text(min_size=1, max_size=12)
 

@@ -6,7 +6,7 @@ import resource
 
 import pytest
 
-from mesh.transport.system.machine_ids import machine_ids
+from gossamer.transport.system.machine_ids import machine_ids
 from tests.mesh.cli.nodes import SHOP, Nodes, until
 
 OLDER = """

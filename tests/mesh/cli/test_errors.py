@@ -7,10 +7,9 @@ from pathlib import Path
 
 import click
 
-import mesh
-from mesh import NoProvider
-from mesh.cli.commands.root import gossamer
-from mesh.control.errors import COMMANDS, Refused
+from gossamer import NoProvider, mesh
+from gossamer.mesh.cli.commands.root import gossamer
+from gossamer.mesh.control.errors import COMMANDS, Refused
 
 CONTEXT = click.Context(gossamer)
 ONLY_IN_PROGRAMS = {"`node.stop()`", "`node.store()`"}

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.output import event_lines
-from mesh.core.diagnosis import Finding
-from mesh.protocol.facts import Fact, MemberDown, MemberSuspect, MemberUp, PartitionSuspected, PeerRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.cli.output import event_lines
+from gossamer.mesh.core.diagnosis import Finding
+from gossamer.mesh.protocol.facts import Fact, MemberDown, MemberSuspect, MemberUp, PartitionSuspected, PeerRefused
+from gossamer.transport.identity import NodeId
 from tests.mesh.cli.fake_node import ME, OTHER, FakeNode
 
 BOB = NodeId(bytes(range(2, 34)))

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from crdt import Document, Restored
 from gossamer import Node, NodeConfig, StateConfig
-from mesh.cli.__main__ import run
-from mesh.control.server import ControlServer
-from mesh.trust.statements import Privacy
+from gossamer.crdt import Document, Restored
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.trust.statements import Privacy
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_commands import ROOT, gossamer
 from tests.mesh.extensions.audit.test_callers import Hall
@@ -65,7 +65,7 @@ async def serving(**options: Any) -> AsyncIterator[Node]:
 
 
 async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.control.export_requests.TURN_S", 0)  # it pauses after each step
+    monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it pauses after each step
     async with serving() as node:
         node.register("junk").set(1)
         for words, printed in (
@@ -234,7 +234,7 @@ async def test_an_import_names_the_nested_entries_that_it_deletes(capsys: Captur
 
 
 async def test_a_terminal_gets_the_progress_of_each_stage(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.control.export_requests.TURN_S", 0)  # it reports after each step
+    monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it reports after each step
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     save(text := Document.from_value({"rows": {"a": 1, "b": 2}}, actor="a").export())
     async with serving():

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from mesh.transport.system import guard
+from gossamer.transport.system import guard
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt daemons")
 

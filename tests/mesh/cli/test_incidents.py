@@ -14,17 +14,17 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Fatal, MemoryBroker, MeshError, TaskContext
+from gossamer.mesh.base.error_values import to_value
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.cli.input.own_client import answer_through
+from gossamer.mesh.control import connection, requests
+from gossamer.mesh.control.errors import Refused
+from gossamer.mesh.control.responder import authorized
+from gossamer.mesh.control.session import pack, unpack
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.observe.web.extension import WebExtension
 from gossamer.sim import SimNode, World
-from mesh.base.error_values import to_value
-from mesh.cli.__main__ import run
-from mesh.cli.input.own_client import answer_through
-from mesh.control import connection, requests
-from mesh.control.errors import Refused
-from mesh.control.responder import authorized
-from mesh.control.session import pack, unpack
-from mesh.core.control_request import NotSo
-from mesh.core.extension import Extension
-from mesh.extensions.observe.web.extension import WebExtension
 from tests.mesh.extensions.backup.restored.shop import Shop
 from tests.mesh.extensions.backup.restored.test_cases import lose_all
 from tests.mesh.extensions.brokers.test_routes import bridge, shop
@@ -309,7 +309,7 @@ def test_a_stopped_route_is_shown_until_it_runs_or_is_dismissed(world: World, ty
 def test_a_command_for_many_searches_all_arguments_and_refuses_an_empty_filter(
     world: World, typed: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.control.SEARCHED_MAX", 2)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.control.SEARCHED_MAX", 2)
     (first,) = start(world, 1, lambda agent: None)
     oldest = world.run(first.node.submit("order", {"customer": "acme"}))
     for _ in range(3):

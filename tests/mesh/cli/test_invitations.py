@@ -8,7 +8,7 @@ import json
 import pytest
 
 from gossamer import Client, Node
-from mesh.trust.key_text import from_text
+from gossamer.mesh.trust.key_text import from_text
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
 

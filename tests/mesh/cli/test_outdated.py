@@ -10,8 +10,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from mesh.cli.__main__ import run
-from mesh.control.data_directories import SOCKET, announce
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.control.data_directories import SOCKET, announce
 from tests.mesh.cli.fake_node import served
 
 

@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.output.printer import EventLines, Output, wrap
-from mesh.cli.output.thread import BACKLOG_BYTES_MAX, OutputThread
+from gossamer.mesh.cli.output.printer import EventLines, Output, wrap
+from gossamer.mesh.cli.output.thread import BACKLOG_BYTES_MAX, OutputThread
 
 
 class Reader:
@@ -92,11 +92,11 @@ def test_the_end_waits_for_a_reader_for_a_moment_only(monkeypatch: pytest.Monkey
 
 def test_a_line_waits_for_a_reader_that_has_stopped_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = Reader("pipe", monkeypatch)
-    monkeypatch.setattr("mesh.cli.output.thread.WAIT_S", 0.0)
+    monkeypatch.setattr("gossamer.mesh.cli.output.thread.WAIT_S", 0.0)
     writer = OutputThread(pipe.file, str)
     writer.put_and_wait("x" * (BACKLOG_BYTES_MAX // 2) + "\n")  # more than a pipe takes
-    monkeypatch.setattr("mesh.cli.output.thread.WAIT_S", 1e6)
-    monkeypatch.setattr("mesh.cli.output.thread.WAIT_SHARE", 1e15)
+    monkeypatch.setattr("gossamer.mesh.cli.output.thread.WAIT_S", 1e6)
+    monkeypatch.setattr("gossamer.mesh.cli.output.thread.WAIT_SHARE", 1e15)
     writer.put_and_wait("next\n")
     lines = pipe.lines()
     assert next(lines).startswith(b"x") and next(lines) == b"next\n"

@@ -16,16 +16,16 @@ from typing import Any
 import pytest
 
 from gossamer import Node
-from mesh.cli.process.joiner import Joiner
-from mesh.cli.process.up import read_secret
-from mesh.control.connection import Client
-from mesh.control.errors import ControlError
-from mesh.control.pairing_requests import EXCHANGES_MAX, Pair
-from mesh.core.control_request import NotSo
-from mesh.core.node import system_env
-from mesh.transport.base import SECOND, Conduit
-from mesh.transport.handshake import KNOCK
-from mesh.transport.identity import Identity
+from gossamer.mesh.cli.process.joiner import Joiner
+from gossamer.mesh.cli.process.up import read_secret
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.pairing_requests import EXCHANGES_MAX, Pair
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.core.node import system_env
+from gossamer.transport.base import SECOND, Conduit
+from gossamer.transport.handshake import KNOCK
+from gossamer.transport.identity import Identity
 from tests.lan.lan import NEVER_S, eventually
 from tests.mesh.cli.test_up import ROOT, gossamer, process, refused, up
 
@@ -56,7 +56,7 @@ def secret_file(tmp_path: Path) -> Path:
 @contextmanager
 def pairing(home: dict[str, str], *arguments: str) -> Iterator[tuple[subprocess.Popen[str], list[str]]]:
     """A waiting ``gossamer pair``, and the options of ``up`` that it prints."""
-    command = [sys.executable, "-m", "mesh.cli", "pair", *arguments]
+    command = [sys.executable, "-m", "gossamer.mesh.cli", "pair", *arguments]
     with subprocess.Popen(command, env=home, text=True, stdout=subprocess.PIPE) as waiting:
         try:
             assert waiting.stdout is not None

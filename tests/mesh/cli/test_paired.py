@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node, TaskContext
+from gossamer.mesh.cli.process.joiner import Joiner
+from gossamer.mesh.control.pairing_requests import Pair
+from gossamer.mesh.core.node import system_env
+from gossamer.mesh.core.stored_members import has_data
 from gossamer.sim import World
-from mesh.cli.process.joiner import Joiner
-from mesh.control.pairing_requests import Pair
-from mesh.core.node import system_env
-from mesh.core.stored_members import has_data
-from mesh.transport.identity import Identity
+from gossamer.transport.identity import Identity
 from tests.lan.lan import NEVER_S, eventually
 from tests.mesh.cli.test_pair import LOCAL, alive, machine, member, outcome, pairing
 from tests.mesh.cli.test_service_install import WORKER
@@ -112,7 +112,7 @@ def test_a_crew_joins_the_paired_mesh(laptop: Home) -> None:
     with (
         founded("office", "--mesh", "shop") as office,
         joined(laptop, office, "laptop"),
-        subprocess.Popen([sys.executable, "-m", "mesh.cli", *words], env=laptop) as crew,
+        subprocess.Popen([sys.executable, "-m", "gossamer.mesh.cli", *words], env=laptop) as crew,
     ):
         try:
             eventually(lambda: alive(office) == {"office", "laptop", "lab-1", "lab-2"}, within_s=NEVER_S)

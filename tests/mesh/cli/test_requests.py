@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from gossamer import Agent, AnswerLost, Node, TaskContext
+from gossamer.mesh.cli.input.own_client import answer_through, items_through
+from gossamer.mesh.control.requests import CORE, requests_in
+from gossamer.mesh.control.session import Channel, Lost
+from gossamer.mesh.core.control_request import ControlRequest
+from gossamer.mesh.core.extension import Extension
 from gossamer.sim import World
-from mesh.cli.input.own_client import answer_through, items_through
-from mesh.control.requests import CORE, requests_in
-from mesh.control.session import Channel, Lost
-from mesh.core.control_request import ControlRequest
-from mesh.core.extension import Extension
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from crdt.table_files.formulas import unprotected
 from gossamer import Client
-from mesh.control import connection
-from mesh.control.socket_session import SocketSession
+from gossamer.crdt.table_files.formulas import unprotected
+from gossamer.mesh.control import connection
+from gossamer.mesh.control.socket_session import SocketSession
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import serving

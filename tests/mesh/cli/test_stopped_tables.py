@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import ControlSocket, Node, create_backup, restore_backup
-from mesh.control.connection import is_running
+from gossamer.mesh.control.connection import is_running
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL
 from tests.mesh.cli.test_sql import Capture, Item, Sale, folder  # noqa: F401 - a fixture
@@ -76,7 +76,7 @@ async def test_a_model_is_given_for_one_statement(capsys: Capture) -> None:
 
 
 async def test_an_endless_statement_is_interrupted(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.core.stopped_sql.TIMEOUT_S", 0)
+    monkeypatch.setattr("gossamer.mesh.core.stopped_sql.TIMEOUT_S", 0)
     async with Node("app", data="data", **LOCAL) as node:
         node.table("sales", Sale).add(Sale("tea"))
     assert await gossamer("sql", "WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n") == 1

@@ -11,9 +11,9 @@ from subprocess import Popen
 
 import pytest
 
-from mesh import NodeConfig
-from mesh.cli.input.options import GRACE_S
-from mesh.cli.process.up import is_worth_logging
+from gossamer import NodeConfig
+from gossamer.mesh.cli.input.options import GRACE_S
+from gossamer.mesh.cli.process.up import is_worth_logging
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import LONG, SHOP, Nodes, read_until, until
 
@@ -77,7 +77,7 @@ def test_a_second_signal_stops_a_node_whose_loop_is_blocked(nodes: Nodes) -> Non
 
 STUBBORN = """
 import asyncio, contextlib, os, threading
-from mesh.cli.process import stopping
+from gossamer.mesh.cli.process import stopping
 from tests.mesh.cli.shop import agent, effect
 
 stopping.LINGER_S, stopping.REPORT_S = float(os.environ["LINGER_S"]), 3600.0
@@ -144,7 +144,7 @@ def test_leave_returns_when_the_node_has_stopped(nodes: Nodes) -> None:
 @pytest.fixture
 def crew(nodes: Nodes) -> Iterator[Popen[str]]:
     """The shop, which is in a step, and a process that has nothing to wait for."""
-    (nodes.folder / "idle.py").write_text("from mesh import Agent\nagent = Agent('idle')")
+    (nodes.folder / "idle.py").write_text("from gossamer import Agent\nagent = Agent('idle')")
     file = nodes.folder / "crew.toml"
     file.write_text(f"[agents.idle]\nfile = 'idle.py'\n[agents.shop]\nfile = '{SHOP}'")
     crew = nodes.spawn("run", str(file), "--no-discovery", "--grace", LONG)

@@ -18,15 +18,15 @@ from typing import Annotated, Any
 import msgspec
 import pytest
 
-from crdt import Counter, Text
-from crdt.tables.model import model_of
-from crdt.tables.outline import outline_of
 from gossamer import Client as HostingClient
 from gossamer import Node
-from mesh.control import data_directories, requests
-from mesh.control.connection import Client
-from mesh.control.errors import NoNode
-from mesh.state.disk.sqlite import SqliteStorage
+from gossamer.crdt import Counter, Text
+from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.mesh.control import data_directories, requests
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.errors import NoNode
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
@@ -56,7 +56,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("GOSSAMER_DATA", "data")
     monkeypatch.setattr(sys, "path", [*sys.path])
-    monkeypatch.setattr("mesh.control.table_file_requests.TURN_S", 0)
+    monkeypatch.setattr("gossamer.mesh.control.table_file_requests.TURN_S", 0)
     Path("data").mkdir()
 
 
@@ -219,7 +219,7 @@ async def test_an_upload_that_breaks_off_writes_nothing() -> None:
 
 
 async def test_a_table_may_exceed_the_backlog_and_the_window(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.control.table_file_requests.TURN_S", 0.01)
+    monkeypatch.setattr("gossamer.mesh.control.table_file_requests.TURN_S", 0.01)
     async with serving(config=SMALL_BACKLOG):
         assert await load(b"item,unit_price\n" + (b"x" * 10_000 + b",1\n") * 400) == 0
         capsys.readouterr()
@@ -232,8 +232,8 @@ async def test_a_table_may_exceed_the_backlog_and_the_window(capsys: Capture, mo
 async def test_a_bad_last_row_writes_none_of_the_rows_that_were_sent(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("crdt.table_files.sheet.BATCH_ROWS", 2)
-    monkeypatch.setattr("mesh.cli.input.table_upload.PART_BYTES", 1)
+    monkeypatch.setattr("gossamer.crdt.table_files.sheet.BATCH_ROWS", 2)
+    monkeypatch.setattr("gossamer.mesh.cli.input.table_upload.PART_BYTES", 1)
     rows = b"no,item,unit_price\n" + b"".join(b"%d,tea,1\n" % number for number in range(40))
     async with serving():
         assert await load(rows + b"0,rum,1\n", "--id", "no") == 2
@@ -243,7 +243,7 @@ async def test_a_bad_last_row_writes_none_of_the_rows_that_were_sent(
 
 
 async def test_an_import_beyond_the_spool_writes_nothing(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.control.table_file_requests.SPOOL_BYTES_MAX", 10)
+    monkeypatch.setattr("gossamer.mesh.control.table_file_requests.SPOOL_BYTES_MAX", 10)
     async with serving() as node:
         assert await load(SAVED, "--id", "no") == 1
         assert "nothing was written. Split the file" in capsys.readouterr().err
@@ -251,8 +251,8 @@ async def test_an_import_beyond_the_spool_writes_nothing(capsys: Capture, monkey
 
 
 async def test_an_import_is_read_back_from_a_spool_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.transport.runtime.file_spool.MEMORY_BYTES_MAX", 0)
-    monkeypatch.setattr("mesh.cli.input.table_upload.PART_BYTES", 1)
+    monkeypatch.setattr("gossamer.transport.runtime.file_spool.MEMORY_BYTES_MAX", 0)
+    monkeypatch.setattr("gossamer.mesh.cli.input.table_upload.PART_BYTES", 1)
     async with serving() as node:
         assert await load(SAVED, "--id", "no") == 0
         assert dict(node.table("sales", Sale)) == SALES
@@ -269,7 +269,7 @@ async def test_a_named_pipe_is_imported() -> None:
 
 
 async def test_an_endless_pipe_is_refused(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.cli.input.table_upload.PIPE_BYTES_MAX", 10)
+    monkeypatch.setattr("gossamer.mesh.cli.input.table_upload.PIPE_BYTES_MAX", 10)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(SAVED)))
     async with serving():
         assert await gossamer("table", "import", "sales", "-", *MODEL) == 2
@@ -388,7 +388,7 @@ async def test_a_full_disk_for_temporary_files_is_named(capsys: Capture, monkeyp
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("crdt.table_files.ids.SeenIds.add", fail)
+    monkeypatch.setattr("gossamer.crdt.table_files.ids.SeenIds.add", fail)
     async with serving():
         assert await load(SAVED, "--id", "no") == 1
         assert "in.csv: No space left on device — nothing was written" in capsys.readouterr().err
@@ -402,7 +402,7 @@ async def test_ctrl_c_says_what_the_table_gets(
         if now == stage:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr("mesh.cli.output.progress.ProgressLine.__call__", interrupt)
+    monkeypatch.setattr("gossamer.mesh.cli.output.progress.ProgressLine.__call__", interrupt)
     async with serving():
         assert await load(SAVED, "--id", "no") == 130
         assert text in capsys.readouterr().err
@@ -513,7 +513,7 @@ async def test_an_import_waits_for_a_host_that_has_started_since_it_found_none(m
         return True
 
     async with HostingClient(data="data", node=LOCAL, secret="a secret for imports") as host:
-        monkeypatch.setattr("mesh.cli.commands.tables.client_of", find_no_node)
+        monkeypatch.setattr("gossamer.mesh.cli.commands.tables.client_of", find_no_node)
         monkeypatch.setattr(data_directories, "has_host", listen)
         assert await load(SAVED, "--id", "no") == 0
         assert await host.table("sales", Sale).select() == SALES

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.process.up import surface
-from mesh.transport.network.certificate import client_context, server_context
+from gossamer.mesh.cli.process.up import surface
+from gossamer.transport.network.certificate import client_context, server_context
 
 TRIES = 9
 ANSWER_S = 0.3  # in some turns, no answer is on its way

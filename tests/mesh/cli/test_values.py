@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.escaping import escape, escape_lines
-from mesh.cli.output.values import ValueUnreadable, parse, plain, show, show_lines, to_json
+from gossamer.mesh.base.escaping import escape, escape_lines
+from gossamer.mesh.cli.output.values import ValueUnreadable, parse, plain, show, show_lines, to_json
 
 scalars = (
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.text() | st.binary()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sim import World
+from gossamer.sim import World
 
 
 @pytest.fixture

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from mesh.base.messages import Send
-from mesh.base.wire import encode
-from mesh.transport.base import Lane
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import SimNode, World
+from gossamer.mesh.base.messages import Send
+from gossamer.mesh.base.wire import encode
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.base import Lane
 from tests import inside
 
 Start = Callable[..., list[SimNode]]

@@ -14,8 +14,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from mesh import Node
-from mesh.base.errors import MeshError
+from gossamer import Node
+from gossamer.mesh.base.errors import MeshError
 
 SURE = 2000  # of the 2048 answers that a receiver remembers of one sender: a few of them were not written down here
 SECRET = "courier-" + "0" * 24

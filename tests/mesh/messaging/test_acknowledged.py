@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
-from mesh.messaging.content.received import Message
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
+from gossamer.mesh.messaging.content.received import Message
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 from tests.mesh.messaging.conftest import Start
 
 

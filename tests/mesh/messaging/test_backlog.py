@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from gossamer import Busy, Extension, MeshError, Node, NodeConfig
-from mesh.core import delivery
-from mesh.messaging.calls import handlers, stream_sender, turns
-from mesh.messaging.durable import inbox
-from sim.world import World
+from gossamer.mesh.core import delivery
+from gossamer.mesh.messaging.calls import handlers, stream_sender, turns
+from gossamer.mesh.messaging.durable import inbox
+from gossamer.sim.world import World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

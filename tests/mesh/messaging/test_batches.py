@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import Node, NodeConfig, PublishFull, ValueRefused
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.body import INVALID, decode_bodies, encode_bodies, encode_body
 from gossamer.sim import World
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.body import INVALID, decode_bodies, encode_bodies, encode_body
-from mesh.transport.codec import decode_value
+from gossamer.transport.codec import decode_value
 
 LOCAL = {"secret": "x" * 32, "listen": "127.0.0.1:0", "discovery": False}
 

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import BodyInvalid, HandlerFailed, MeshError, NoHandler, RequestTimeout
-from mesh.base.messages import StreamOpen
-from mesh.messaging.calls import stream_reader
-from mesh.messaging.content.received import Request
-from mesh.transport.errors import ValueRefused
-from sim.node import SimNode
-from sim.world import World
+from gossamer.mesh.base.errors import BodyInvalid, HandlerFailed, MeshError, NoHandler, RequestTimeout
+from gossamer.mesh.base.messages import StreamOpen
+from gossamer.mesh.messaging.calls import stream_reader
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.sim.node import SimNode
+from gossamer.sim.world import World
+from gossamer.transport.errors import ValueRefused
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_direct import Order, rest

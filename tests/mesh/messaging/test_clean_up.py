@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from mesh import MeshError, Node
-from sim.world import SimNode, World
+from gossamer import MeshError, Node
+from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

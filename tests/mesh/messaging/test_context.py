@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.errors import ChainTooLong, HandlerFailed
-from mesh.base.messages import ABOUT_BYTES_MAX
-from mesh.messaging.content.metadata import CHAIN_MAX, NOTHING, Context, Trace, read_about
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
-from sim.world import World
+from gossamer.mesh.base.errors import ChainTooLong, HandlerFailed
+from gossamer.mesh.base.messages import ABOUT_BYTES_MAX
+from gossamer.mesh.messaging.content.metadata import CHAIN_MAX, NOTHING, Context, Trace, read_about
+from gossamer.sim.world import World
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from gossamer import Node
+from gossamer.mesh.messaging.calls import handlers
 from gossamer.sim import World
-from mesh.messaging.calls import handlers
 
 OPTIONS: dict[str, Any] = {"open": True, "listen": "127.0.0.1:0", "discovery": False}
 TENANTS = ["north", "south", "west"]

@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from gossamer import Closed, NodeConfig, ValueRefused
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.topics import credit
+from gossamer.mesh.messaging.topics.direct_sender import DIRECT_ABOVE
 from gossamer.sim import World
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.topics import credit
-from mesh.messaging.topics.direct_sender import DIRECT_ABOVE
 
 QUEUE_BYTES = 2 << 20
 CONFIG = NodeConfig(messaging=MessagingConfig(subscription_bytes_max=QUEUE_BYTES))
@@ -319,7 +319,7 @@ def test_a_grant_during_a_private_burst_applies_to_its_rest(seed):
 
 
 def test_a_private_burst_is_refused_whole_if_one_envelope_is_too_large(monkeypatch):
-    monkeypatch.setattr("mesh.messaging.topics.envelopes.ENVELOPE_BYTES_MAX", 2 * len(PADDING))
+    monkeypatch.setattr("gossamer.mesh.messaging.topics.envelopes.ENVELOPE_BYTES_MAX", 2 * len(PADDING))
     with World(1, invited=True) as world:
         one, other, _ = private_mesh(world)
         reader = Reader(world, other, "hr.pay")

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
-from mesh.base.messages import StreamItem
-from mesh.messaging.calls import stream_reader
-from mesh.messaging.content.handler import Handler
-from mesh.messaging.content.received import Message, Request
-from mesh.protocol.facts import LinkLost, MemberDown
-from mesh.transport.codec import encode_value
-from sim.world import World
+from gossamer.mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
+from gossamer.mesh.base.messages import StreamItem
+from gossamer.mesh.messaging.calls import stream_reader
+from gossamer.mesh.messaging.content.handler import Handler
+from gossamer.mesh.messaging.content.received import Message, Request
+from gossamer.mesh.protocol.facts import LinkLost, MemberDown
+from gossamer.sim.world import World
+from gossamer.transport.codec import encode_value
 from tests import inside
 from tests.mesh.messaging.conftest import Start, fill
 

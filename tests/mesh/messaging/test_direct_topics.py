@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from mesh.messaging.topics import direct_sender, subscribers
-from mesh.messaging.topics.segments import DIRECT
-from mesh.messaging.topics.topiclog import TOPICS
-from mesh.protocol.facts import LogForked
-from mesh.transport.frame import GENESIS, KIND_TOPIC, seal
-from sim import World
-from sim.scenarios.few_subscribers import SMALL, Subscriber
+from gossamer.mesh.messaging.topics import direct_sender, subscribers
+from gossamer.mesh.messaging.topics.segments import DIRECT
+from gossamer.mesh.messaging.topics.topiclog import TOPICS
+from gossamer.mesh.protocol.facts import LogForked
+from gossamer.sim import World
+from gossamer.sim.scenarios.few_subscribers import SMALL, Subscriber
+from gossamer.transport.frame import GENESIS, KIND_TOPIC, seal
 from tests.mesh.state.test_partial import frames_for, start
 
 

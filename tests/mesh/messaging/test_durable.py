@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import NoSuchLetter, OutboxFull
-from mesh.base.messages import Post, Receipt
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from mesh.protocol.facts import MessageDeadLettered
-from sim.scenarios import away
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import NoSuchLetter, OutboxFull
+from gossamer.mesh.base.messages import Post, Receipt
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.protocol.facts import MessageDeadLettered
+from gossamer.sim.scenarios import away
+from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start, fill
 

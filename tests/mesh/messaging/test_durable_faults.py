@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import MeshError, StorageFailed
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError, StorageFailed
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 from tests import inside
 from tests.mesh.messaging.test_durable import send
 

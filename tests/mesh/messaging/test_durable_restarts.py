@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import OutboxFull, StorageFailed
-from mesh.base.messages import Post, Receipt
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.durable import inbox
-from mesh.messaging.durable.outbox import WINDOW_MESSAGES
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import OutboxFull, StorageFailed
+from gossamer.mesh.base.messages import Post, Receipt
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.durable import inbox
+from gossamer.mesh.messaging.durable.outbox import WINDOW_MESSAGES
+from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_durable import collect, send

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from gossamer import Message, NodeId
+from gossamer.mesh.control.message_requests import Tap
+from gossamer.mesh.messaging.content.metadata import Context, Envelope, read_about
 from gossamer.sim import World
-from mesh.control.message_requests import Tap
-from mesh.messaging.content.metadata import Context, Envelope, read_about
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import (
+from gossamer.mesh.base.errors import (
     AmbiguousName,
     AnswerLost,
     Expired,
@@ -20,13 +20,13 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.failures import FAILED, failure
-from mesh.transport.codec import encode_value
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
-from sim.world import SimNode, World
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.failures import FAILED, failure
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.codec import encode_value
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 from tests import inside
 
 Call = Callable[..., Coroutine[Any, Any, Any]]
@@ -266,7 +266,7 @@ def test_a_caller_that_is_cancelled_while_it_waits_for_room(mesh: Mesh, call: Ca
 
 def test_every_error_of_messages_says_what_became_of_it_and_what_to_do() -> None:
     """The words themselves: each of them names a state and a remedy."""
-    import mesh.base.errors as all_errors
+    import gossamer.mesh.base.errors as all_errors
 
     source = {name: getattr(all_errors, name) for name in all_errors.__all__}
     assert all(each.__doc__ for each in source.values() if isinstance(each, type) and issubclass(each, MeshError))

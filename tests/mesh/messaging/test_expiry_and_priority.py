@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import Expired, MeshError, RequestTimeout
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import Expired, MeshError, RequestTimeout
+from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

@@ -7,8 +7,8 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.messaging.content.shares import Shares
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.content.shares import Shares
+from gossamer.transport.identity import NodeId
 
 MAX, LEAST = 1 << 20, 1 << 13
 

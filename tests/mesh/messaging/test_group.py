@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import SpaceReadOnly
-from sim.node import SimNode
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import SpaceReadOnly
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

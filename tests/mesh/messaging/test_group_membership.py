@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sim import SimNode, World
+from gossamer.sim import SimNode, World
 
 
 def is_listed(world: World, other: SimNode, node: SimNode) -> bool:

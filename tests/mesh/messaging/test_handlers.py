@@ -13,19 +13,19 @@ from typing import Any, Literal, TypedDict
 import msgspec
 import pytest
 
-from mesh.base.errors import BodyInvalid, Busy, HandlerFailed, MeshError, RequestTimeout
-from mesh.base.messages import Request as Question
-from mesh.core.config import NodeConfig
-from mesh.messaging.calls import handlers
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.body import BodyRefused, encode_body
-from mesh.messaging.content.handler import Handler
-from mesh.messaging.content.part import Part
-from mesh.messaging.content.received import Message, Request
-from mesh.messaging.routing.outgoing import SOON_MAX
-from mesh.transport.codec import decode_value, encode_value
-from mesh.transport.errors import ValueRefused
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import BodyInvalid, Busy, HandlerFailed, MeshError, RequestTimeout
+from gossamer.mesh.base.messages import Request as Question
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.calls import handlers
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.content.body import BodyRefused, encode_body
+from gossamer.mesh.messaging.content.handler import Handler
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.mesh.messaging.content.received import Message, Request
+from gossamer.mesh.messaging.routing.outgoing import SOON_MAX
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.codec import decode_value, encode_value
+from gossamer.transport.errors import ValueRefused
 from tests import inside
 from tests.mesh.messaging.conftest import Start, fill
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from mesh import CallInfo, HandlerFailed, Request, Trace
-from sim.world import World
+from gossamer import CallInfo, HandlerFailed, Request, Trace
+from gossamer.sim.world import World
 from tests.mesh.messaging.conftest import Start
 
 SPAN: ContextVar[str] = ContextVar("span", default="")

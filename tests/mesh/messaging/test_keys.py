@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.errors import Busy, HandlerFailed, RequestTimeout
-from mesh.messaging.calls.idempotency import (
+from gossamer.mesh.base.errors import Busy, HandlerFailed, RequestTimeout
+from gossamer.mesh.messaging.calls.idempotency import (
     ANSWERS_MAX,
     ASKERS_MAX,
     BYTES_MAX,
@@ -21,9 +21,9 @@ from mesh.messaging.calls.idempotency import (
     IdempotencyTable,
     Slot,
 )
-from mesh.transport.identity import NodeId
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.identity import NodeId
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

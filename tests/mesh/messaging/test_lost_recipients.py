@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import MemberGone, NotConfirmed, OutboxFull, UnknownMember
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from mesh.protocol.facts import MessageDeadLettered
-from mesh.transport.identity import NodeId
-from sim.scenarios.retired import hear
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import MemberGone, NotConfirmed, OutboxFull, UnknownMember
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.protocol.facts import MessageDeadLettered
+from gossamer.sim.scenarios.retired import hear
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.identity import NodeId
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_durable import collect, send
 

@@ -7,9 +7,9 @@ from collections import Counter
 from typing import Any
 from unittest.mock import patch
 
-from mesh.messaging.topics.topic import Topics
-from mesh.transport.identity import NodeId
-from sim import World
+from gossamer.mesh.messaging.topics.topic import Topics
+from gossamer.sim import World
+from gossamer.transport.identity import NodeId
 
 NODES, RATE, MESSAGES = 20, 300, 40  # thirty and thousands are for `python -m gossamer.bench relay`
 

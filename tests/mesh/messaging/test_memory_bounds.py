@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from mesh.base.messages import ABOUT_BYTES_MAX, BODY_BYTES_MAX, Post, Send
-from mesh.base.messages import Request as Question
-from mesh.messaging.calls import handlers
-from mesh.messaging.durable import inbox
-from sim.world import SimNode, World
+from gossamer.mesh.base.messages import ABOUT_BYTES_MAX, BODY_BYTES_MAX, Post, Send
+from gossamer.mesh.base.messages import Request as Question
+from gossamer.mesh.messaging.calls import handlers
+from gossamer.mesh.messaging.durable import inbox
+from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

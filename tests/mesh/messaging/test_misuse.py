@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from crdt import InvalidValue
-from mesh.base.errors import NoHandler
-from mesh.protocol.facts import EventLoopBlocked, PeerMisbehaved
-from sim.world import World
+from gossamer.crdt import InvalidValue
+from gossamer.mesh.base.errors import NoHandler
+from gossamer.mesh.protocol.facts import EventLoopBlocked, PeerMisbehaved
+from gossamer.sim.world import World
 from tests.mesh.messaging.conftest import Start
 
 ODD = (None, 5, -1.5, float("nan"), float("inf"), "", "x" * 10_000, "\ud800", b"x", {"a": 1}, object())

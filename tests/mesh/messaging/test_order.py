@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.messages import NumberedSend
-from mesh.messaging.calls.handlers import Handlers
-from mesh.messaging.routing.ordering import Resequencer
-from mesh.messaging.topics import topiclog
-from mesh.transport.codec import decode_value
-from sim.world import SimNode, World
+from gossamer.mesh.base.messages import NumberedSend
+from gossamer.mesh.messaging.calls.handlers import Handlers
+from gossamer.mesh.messaging.routing.ordering import Resequencer
+from gossamer.mesh.messaging.topics import topiclog
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.codec import decode_value
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_publisher import ME, FakeEnv

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.messaging.topics.pattern import Pattern, check_topic
+from gossamer.mesh.messaging.topics.pattern import Pattern, check_topic
 
 names = st.lists(st.sampled_from(["a", "b", "ab"]), min_size=1, max_size=5)
 wishes = st.lists(st.sampled_from(["a", "b", "ab", "*", "**"]), min_size=1, max_size=5)

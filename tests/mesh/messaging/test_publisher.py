@@ -6,11 +6,11 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.topics.publisher import Publisher
-from mesh.transport.base import Lane
-from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import LOG_BYTES, Identity, Mesh, NodeId
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.topics.publisher import Publisher
+from gossamer.transport.base import Lane
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import LOG_BYTES, Identity, Mesh, NodeId
 from tests.fake_env import FakeEnv, FastSuite
 
 MESH = Mesh("test", b"t" * 8, b"i" * 16, None)

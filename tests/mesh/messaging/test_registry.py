@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from mesh import BodyInvalid, HandlerFailed, Message, Node, NoHandler, Request
-from sim.world import World
+from gossamer import BodyInvalid, HandlerFailed, Message, Node, NoHandler, Request
+from gossamer.sim.world import World
 from tests.mesh.messaging.conftest import Start
 
 

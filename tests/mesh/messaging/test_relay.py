@@ -7,19 +7,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from mesh.base.errors import NotReached, UnknownMember
-from mesh.base.messages import Relayed, Send
-from mesh.base.wire import encode
-from mesh.core.config import NodeConfig
-from mesh.extensions.observe.tracing.control import ListTraces
-from mesh.extensions.tasks.control import TaskList
-from mesh.messaging.routing import relay
-from mesh.protocol.hyparview import HyParViewConfig
-from mesh.protocol.stack import StackConfig
-from mesh.transport.base import Lane
-from mesh.transport.codec import encode_value
-from mesh.transport.identity import ED25519, Identity, NodeId
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import NotReached, UnknownMember
+from gossamer.mesh.base.messages import Relayed, Send
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.extensions.observe.tracing.control import ListTraces
+from gossamer.mesh.extensions.tasks.control import TaskList
+from gossamer.mesh.messaging.routing import relay
+from gossamer.mesh.protocol.hyparview import HyParViewConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.base import Lane
+from gossamer.transport.codec import encode_value
+from gossamer.transport.identity import ED25519, Identity, NodeId
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

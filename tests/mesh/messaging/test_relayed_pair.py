@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mesh import AnswerLost, Busy, Closed, Node, NotReached
-from mesh.core.config import NodeConfig
-from mesh.protocol.stack import StackConfig
-from mesh.protocol.swim import SwimConfig
-from sim.world import World
+from gossamer import AnswerLost, Busy, Closed, Node, NotReached
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.mesh.protocol.swim import SwimConfig
+from gossamer.sim.world import World
 from tests import inside
 from tests.mesh.messaging.test_relay import eavesdrop
 

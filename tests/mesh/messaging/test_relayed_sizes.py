@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from mesh.base.messages import (
+from gossamer.mesh.base.messages import (
     ABOUT_BYTES_MAX,
     BODY_BYTES_MAX,
     ENTRIES_MAX,
@@ -19,9 +19,9 @@ from mesh.base.messages import (
     Relayed,
     Request,
 )
-from mesh.base.wire import decode, encode
-from mesh.transport.identity import NodeId
-from sim.world import SimNode, World
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.identity import NodeId
 from tests.mesh.messaging.conftest import Start
 
 LARGEST = bytes(BODY_BYTES_MAX - 5)  # MessagePack adds five bytes

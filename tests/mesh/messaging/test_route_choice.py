@@ -9,20 +9,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from mesh.base.errors import AnswerLost, HandlerFailed, NoHandler
-from mesh.base.messages import Disconnect, Relayed, Send
-from mesh.base.messages import Request as Ask
-from mesh.base.wire import decode, encode, with_hops
-from mesh.core.config import NodeConfig
-from mesh.messaging.calls import stream_reader
-from mesh.messaging.calls.requests import PRIORITIES
-from mesh.messaging.routing.loopback import BYTES_MAX, Loopback
-from mesh.protocol import effects as do
-from mesh.protocol.hyparview import HyParViewConfig
-from mesh.protocol.stack import StackConfig
-from mesh.transport.base import Lane
-from mesh.transport.identity import NodeId
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import AnswerLost, HandlerFailed, NoHandler
+from gossamer.mesh.base.messages import Disconnect, Relayed, Send
+from gossamer.mesh.base.messages import Request as Ask
+from gossamer.mesh.base.wire import decode, encode, with_hops
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.calls import stream_reader
+from gossamer.mesh.messaging.calls.requests import PRIORITIES
+from gossamer.mesh.messaging.routing.loopback import BYTES_MAX, Loopback
+from gossamer.mesh.protocol import effects as do
+from gossamer.mesh.protocol.hyparview import HyParViewConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.base import Lane
+from gossamer.transport.identity import NodeId
 from tests import inside
 from tests.fake_env import FakeEnv
 from tests.mesh.messaging.conftest import Start

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from mesh import AnswerLost, Node, NotReached
-from mesh.core.config import NodeConfig
-from mesh.protocol.hyparview import HyParViewConfig
-from mesh.protocol.stack import StackConfig
-from mesh.protocol.swim import SwimConfig
-from mesh.transport.config import DialerConfig
-from sim.extensions.tasks.scenarios.size import is_one_mesh
-from sim.node import SimNode
-from sim.running import NodeFailed
-from sim.world import World
+from gossamer import AnswerLost, Node, NotReached
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.protocol.hyparview import HyParViewConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.mesh.protocol.swim import SwimConfig
+from gossamer.sim.extensions.tasks.scenarios.size import is_one_mesh
+from gossamer.sim.node import SimNode
+from gossamer.sim.running import NodeFailed
+from gossamer.sim.world import World
+from gossamer.transport.config import DialerConfig
 from tests import inside
 
 FEW_LINKS = StackConfig(

@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 from gossamer import Agent, Message, Node, RequestTimeout, RetryAfter
-from mesh.messaging.calls import handlers
-from sim.world import World
+from gossamer.mesh.messaging.calls import handlers
+from gossamer.sim.world import World
 
 
 @pytest.fixture(autouse=True)

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import AnswerLost
-from mesh.core.config import NodeConfig
-from mesh.core.links import RECEIPT, Links
-from mesh.messaging.config import MessagingConfig
-from mesh.protocol.hyparview import HyParViewConfig
-from mesh.protocol.stack import StackConfig
-from mesh.transport.config import DialerConfig
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import AnswerLost
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.links import RECEIPT, Links
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.protocol.hyparview import HyParViewConfig
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.config import DialerConfig
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from gossamer import Busy, MeshError, Node, NotReached
-from mesh.core.node import HAND_OVER_S
-from mesh.messaging.calls import handlers, turns
-from sim.world import SimNode, World
+from gossamer.mesh.core.node import HAND_OVER_S
+from gossamer.mesh.messaging.calls import handlers, turns
+from gossamer.sim.world import SimNode, World
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_backlog import OPTIONS, send_all
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.base.messages import Evidence, Gone, Had, Have, IHave, Past
-from mesh.messaging.topics.topic import TOPICS
-from mesh.protocol.effects import Slot
-from mesh.protocol.facts import LogForked
-from mesh.transport.base import Lane
-from mesh.transport.frame import GENESIS, KIND_TOPIC, parse, seal
-from mesh.transport.identity import Identity
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import SimNode, World
+from gossamer.mesh.base.messages import Evidence, Gone, Had, Have, IHave, Past
+from gossamer.mesh.messaging.topics.topic import TOPICS
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.facts import LogForked
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import SimNode, World
+from gossamer.transport.base import Lane
+from gossamer.transport.frame import GENESIS, KIND_TOPIC, parse, seal
+from gossamer.transport.identity import Identity
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_topics import Reader, publish

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import PublishFull
-from mesh.core.config import NodeConfig
-from mesh.messaging.config import MessagingConfig
-from mesh.messaging.topics.subscription import TopicMessage
-from mesh.messaging.topics.topic import Topics
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import SimNode, World
+from gossamer.mesh.base.errors import PublishFull
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.mesh.messaging.topics.subscription import TopicMessage
+from gossamer.mesh.messaging.topics.topic import Topics
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
 

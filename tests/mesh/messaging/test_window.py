@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.messaging.topics.window import FRAME_EXTRA, Window
-from mesh.protocol.effects import Slot
-from mesh.transport.identity import Origin
+from gossamer.mesh.messaging.topics.window import FRAME_EXTRA, Window
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.transport.identity import Origin
 
 SLOTS = [Slot("t", Origin(bytes(39) + bytes((each,)))) for each in range(2)]
 adds = st.lists(st.tuples(st.integers(0, 1), st.integers(1, 3), st.integers(0, 2), st.integers(1, 200)), max_size=30)

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.protocol.effects import TRANSIENT, Head, SetTimer, Slot
-from mesh.protocol.hyparview import HyParView, HyParViewConfig
-from mesh.protocol.logs import Logs
-from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import BURST_LOGS, Announcements, PlumtreeConfig
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.protocol.effects import TRANSIENT, Head, SetTimer, Slot
+from gossamer.mesh.protocol.hyparview import HyParView, HyParViewConfig
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.mesh.protocol.members import MemberChanged, State
+from gossamer.mesh.protocol.plumtree import BURST_LOGS, Announcements, PlumtreeConfig
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId, Origin
 
 ME, LISTENER, *WRITERS = [NodeId(bytes([number]) * 32) for number in range(1, 53)]
 EVERY_MS = 600  # in a crowd

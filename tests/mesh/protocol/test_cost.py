@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.protocol.antientropy import AntiEntropyConfig
-from mesh.protocol.prober import ProberConfig
-from mesh.transport.base import SECOND
+from gossamer.mesh.protocol.antientropy import AntiEntropyConfig
+from gossamer.mesh.protocol.prober import ProberConfig
+from gossamer.transport.base import SECOND
 from tests import inside
 from tests.core_network import Wire
 

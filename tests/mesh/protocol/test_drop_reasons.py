@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from mesh.protocol.facts import Dropped
-from mesh.protocol.reasons import DropCounts, DropReason
+from gossamer.mesh.protocol.facts import Dropped
+from gossamer.mesh.protocol.reasons import DropCounts, DropReason
 
 
 def test_identifiers_are_plain_and_each_has_a_sentence() -> None:

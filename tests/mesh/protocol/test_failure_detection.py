@@ -8,14 +8,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.protocol.effects import Emit, SetTimer
-from mesh.protocol.facts import PartitionHealed, PartitionSuspected
-from mesh.protocol.inquiries import Finding, Inquiry
-from mesh.protocol.partition import PartitionConfig, PartitionWatch
-from mesh.protocol.prober import LinkWatch
-from mesh.protocol.suspicion import SuspicionConfig, Suspicions, suspicion_timeout_ns
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.protocol.effects import Emit, SetTimer
+from gossamer.mesh.protocol.facts import PartitionHealed, PartitionSuspected
+from gossamer.mesh.protocol.inquiries import Finding, Inquiry
+from gossamer.mesh.protocol.partition import PartitionConfig, PartitionWatch
+from gossamer.mesh.protocol.prober import LinkWatch
+from gossamer.mesh.protocol.suspicion import SuspicionConfig, Suspicions, suspicion_timeout_ns
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId
 
 A, B, C, D = (NodeId(letter.encode() * 32) for letter in "abcd")
 

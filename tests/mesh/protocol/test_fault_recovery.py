@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.facts import LinkLost, MemberDown, PartitionHealed, PartitionSuspected
+from gossamer.mesh.protocol.facts import LinkLost, MemberDown, PartitionHealed, PartitionSuspected
 from tests.core_network import Wire
 
 FIVE = "abcde"

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from mesh.base.messages import Digest, Graft, IHave, Vector, Want
-from mesh.protocol import effects as fx
-from mesh.transport.base import MILLISECOND
+from gossamer.mesh.base.messages import Digest, Graft, IHave, Vector, Want
+from gossamer.mesh.protocol import effects as fx
+from gossamer.transport.base import MILLISECOND
 from tests.mesh.protocol.test_member_rules import sent
 from tests.mesh.protocol.test_repair import ANN, BOB, Lab, haves, head, slot, told, wants
 

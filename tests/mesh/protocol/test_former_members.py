@@ -9,12 +9,12 @@ from functools import cache
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.messages import Records
-from mesh.protocol.effects import Send
-from mesh.protocol.members import ALIVE, DOWN, LEFT, MEMBERS_FEW
-from mesh.protocol.record import sign
-from mesh.protocol.roster import Roster
-from mesh.transport.identity import Identity
+from gossamer.mesh.base.messages import Records
+from gossamer.mesh.protocol.effects import Send
+from gossamer.mesh.protocol.members import ALIVE, DOWN, LEFT, MEMBERS_FEW
+from gossamer.mesh.protocol.record import sign
+from gossamer.mesh.protocol.roster import Roster
+from gossamer.transport.identity import Identity
 from tests.core_node import MESH, QuickSuite
 
 OTHERS = 6 * MEMBERS_FEW

@@ -8,17 +8,17 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base import messages as m
-from mesh.base.wire import encode
-from mesh.protocol import effects as fx
-from mesh.protocol.antientropy import AntiEntropyConfig
-from mesh.protocol.effects import Head, Slot
-from mesh.protocol.facts import MemberDown, PeerMisbehaved
-from mesh.protocol.record import sign
-from mesh.protocol.stack import Stack, StackConfig
-from mesh.protocol.swim import SwimConfig
-from mesh.transport.base import SECOND
-from mesh.transport.identity import Identity, NodeId, Origin
+from gossamer.mesh.base import messages as m
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.antientropy import AntiEntropyConfig
+from gossamer.mesh.protocol.effects import Head, Slot
+from gossamer.mesh.protocol.facts import MemberDown, PeerMisbehaved
+from gossamer.mesh.protocol.record import sign
+from gossamer.mesh.protocol.stack import Stack, StackConfig
+from gossamer.mesh.protocol.swim import SwimConfig
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import Identity, NodeId, Origin
 from tests.core_network import Wire
 from tests.core_node import MESH, QuickSuite
 

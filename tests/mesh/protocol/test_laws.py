@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.protocol.effects import Started
-from mesh.protocol.facts import MemberDown, MemberSuspect, MemberUp
-from mesh.protocol.members import State
+from gossamer.mesh.protocol.effects import Started
+from gossamer.mesh.protocol.facts import MemberDown, MemberSuspect, MemberUp
+from gossamer.mesh.protocol.members import State
 from tests.core_network import Wire
 from tests.core_node import Box
 

@@ -6,12 +6,12 @@ from collections import deque
 from random import Random
 from unittest.mock import patch
 
-from mesh.base.messages import Have, Vector, Want
-from mesh.protocol.antientropy import AntiEntropy, AntiEntropyConfig
-from mesh.protocol.effects import Effect, Head, Held, LinkUp, Received, Send, Slot
-from mesh.protocol.logs import Logs
-from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.messages import Have, Vector, Want
+from gossamer.mesh.protocol.antientropy import AntiEntropy, AntiEntropyConfig
+from gossamer.mesh.protocol.effects import Effect, Head, Held, LinkUp, Received, Send, Slot
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.transport.base import MILLISECOND
+from gossamer.transport.identity import NodeId, Origin
 
 HUB = NodeId(b"h" * 32)
 HEAD = Head(1, bytes(16))

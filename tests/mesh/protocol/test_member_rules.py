@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from mesh.base.messages import ProbeFor, ProbeVerdict, Records, Rumour
-from mesh.protocol import effects as fx
-from mesh.protocol.facts import MemberDown, MemberUp
-from mesh.protocol.members import ALIVE, DOWN, LEFT, MEMBERS_FEW, SUSPECT, MemberTable
-from mesh.protocol.record import decode, sign
-from mesh.protocol.stack import StackConfig
-from mesh.protocol.swim import SwimConfig
-from mesh.transport.base import MILLISECOND
+from gossamer.mesh.base.messages import ProbeFor, ProbeVerdict, Records, Rumour
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.facts import MemberDown, MemberUp
+from gossamer.mesh.protocol.members import ALIVE, DOWN, LEFT, MEMBERS_FEW, SUSPECT, MemberTable
+from gossamer.mesh.protocol.record import decode, sign
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.mesh.protocol.swim import SwimConfig
+from gossamer.transport.base import MILLISECOND
 from tests.core_node import MESH
 from tests.mesh.protocol.test_former_members import record
 from tests.mesh.protocol.test_repair import ANN, BOB, CID, ME, Lab

@@ -6,13 +6,13 @@ from collections import deque
 from itertools import pairwise
 from random import Random
 
-from mesh.base.messages import Contact, Disconnect, Records, Shuffle
-from mesh.protocol import effects as fx
-from mesh.protocol.facts import LinkLost
-from mesh.protocol.hyparview import DUTY, HyParView, HyParViewConfig
-from mesh.protocol.members import MemberChanged, State
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Contact, Disconnect, Records, Shuffle
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.facts import LinkLost
+from gossamer.mesh.protocol.hyparview import DUTY, HyParView, HyParViewConfig
+from gossamer.mesh.protocol.members import MemberChanged, State
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 from tests.core_network import Wire
 
 

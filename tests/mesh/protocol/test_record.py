@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.protocol.record import ADDRESSES_MAX, RECORD_BYTES_MAX, MemberRecord, decode, is_name, sign
-from mesh.transport.errors import PeerFault
-from mesh.transport.identity import ED25519, Identity, Mesh, NodeId
+from gossamer.mesh.protocol.record import ADDRESSES_MAX, RECORD_BYTES_MAX, MemberRecord, decode, is_name, sign
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.identity import ED25519, Identity, Mesh, NodeId
 
 MESH = Mesh("one", b"one-tag.", b"one-mesh-id-16-b", None)
 OTHER = Mesh("two", b"two-tag.", b"two-mesh-id-16-b", None)

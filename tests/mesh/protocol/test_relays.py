@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from mesh.base.messages import Graft, IHave, Listen, Prune
-from mesh.protocol.effects import (
+from gossamer.mesh.base.messages import Graft, IHave, Listen, Prune
+from gossamer.mesh.protocol.effects import (
     Effect,
     Head,
     Held,
@@ -21,12 +21,12 @@ from mesh.protocol.effects import (
     Slot,
     TimerFired,
 )
-from mesh.protocol.hyparview import HyParView, HyParViewConfig
-from mesh.protocol.logs import Logs
-from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import BURST_LOGS, IHAVE, RELAY, Plumtree, PlumtreeConfig
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.protocol.hyparview import HyParView, HyParViewConfig
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.mesh.protocol.members import MemberChanged, State
+from gossamer.mesh.protocol.plumtree import BURST_LOGS, IHAVE, RELAY, Plumtree, PlumtreeConfig
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import NodeId, Origin
 
 NODES = [NodeId(bytes([number]) * 32) for number in range(1, 41)]
 ME, SOURCE, ONE, OTHER = NODES[:4]

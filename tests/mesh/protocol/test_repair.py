@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.messages import ENTRIES_MAX, Digest, Graft, Have, IHave, LinkMessage, Vector, Want
-from mesh.protocol import effects as fx
-from mesh.protocol.effects import Effect, Event, Head, Slot
-from mesh.protocol.logs import NOTHING, Logs
-from mesh.protocol.stack import Stack, StackConfig
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import Identity, NodeId, Origin
+from gossamer.mesh.base.messages import ENTRIES_MAX, Digest, Graft, Have, IHave, LinkMessage, Vector, Want
+from gossamer.mesh.protocol import effects as fx
+from gossamer.mesh.protocol.effects import Effect, Event, Head, Slot
+from gossamer.mesh.protocol.logs import NOTHING, Logs
+from gossamer.mesh.protocol.stack import Stack, StackConfig
+from gossamer.transport.base import MILLISECOND, SECOND
+from gossamer.transport.identity import Identity, NodeId, Origin
 from tests.core_network import Wire
 from tests.core_node import MESH, QuickSuite
 

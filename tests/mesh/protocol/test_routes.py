@@ -7,11 +7,11 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.protocol.effects import Slot
-from mesh.protocol.hyparview import HyParView, HyParViewConfig
-from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.routes import Routes
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.hyparview import HyParView, HyParViewConfig
+from gossamer.mesh.protocol.members import MemberChanged, State
+from gossamer.mesh.protocol.routes import Routes
+from gossamer.transport.identity import NodeId, Origin
 
 NODES = [NodeId(bytes([number]) * 32) for number in range(1, 20)]
 SLOTS = [Slot(stream, Origin(node + bytes(8))) for node in NODES[:4] for stream in ("main", "\0topic")]

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from mesh.transport.base import MILLISECOND, SECOND
+from gossamer.transport.base import MILLISECOND, SECOND
 from tests.core_network import Wire
 from tests.mesh.protocol.test_overlay import grown, is_connected
 

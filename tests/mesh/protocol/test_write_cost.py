@@ -9,8 +9,8 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from mesh.base.messages import Graft, IHave, Listen, Prune, Vector, Want
-from mesh.protocol.frame_sources import TellersConfig
+from gossamer.mesh.base.messages import Graft, IHave, Listen, Prune, Vector, Want
+from gossamer.mesh.protocol.frame_sources import TellersConfig
 from tests.core_network import Wire
 from tests.mesh.protocol.test_overlay import grown
 

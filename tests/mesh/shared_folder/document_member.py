@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import msgspec
 
-from mesh.base.error_values import EXPECTED, from_value, to_value
-from mesh.control import requests
-from mesh.control.client.background import Background
-from mesh.control.client.connection import Connection
-from mesh.control.client.table import ClientTable, TableMemory
-from mesh.control.session import pack, unpack
-from mesh.core.blocking import Blocking, blocking_class
+from gossamer.mesh.base.error_values import EXPECTED, from_value, to_value
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.client.background import Background
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.client.table import ClientTable, TableMemory
+from gossamer.mesh.control.session import pack, unpack
+from gossamer.mesh.core.blocking import Blocking, blocking_class
 
 
 def client_table(doc, key, model, *, index=(), strict=False, trash=None):

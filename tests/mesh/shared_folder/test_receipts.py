@@ -9,12 +9,12 @@ from typing import Annotated
 import pytest
 
 from gossamer import AnswerLost, Client, Counter, Text
+from gossamer.mesh.control.client.local_node import Admission
+from gossamer.mesh.control.session import Channel, Kind
+from gossamer.mesh.shared_folder import SharedFolder
+from gossamer.mesh.state import receipts
+from gossamer.mesh.state.base import records
 from gossamer.sim import World
-from mesh.control.client.local_node import Admission
-from mesh.control.session import Channel, Kind
-from mesh.shared_folder import SharedFolder
-from mesh.state import receipts
-from mesh.state.base import records
 from tests import inside
 from tests.mesh.extensions.tasks.support import start
 
@@ -92,7 +92,7 @@ async def write(app, name, rng, ledger):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_write_is_lost_or_doubled_and_none_raises_whenever_the_node_ends(seed, monkeypatch):
-    monkeypatch.setattr("mesh.control.table_requests.EXPIRED_IN_ONE_TURN", 2)
+    monkeypatch.setattr("gossamer.mesh.control.table_requests.EXPIRED_IN_ONE_TURN", 2)
     rng = Random(seed)
     with World(seed=seed) as world:
         app = App(world, monkeypatch)

@@ -5,13 +5,13 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from crdt.engine import conversion
-from crdt.engine.paging import blocks_in
-from mesh.core.snapshot_offers import Offer
-from mesh.state.base.records import stream_key
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.replica import Replica
+from gossamer.crdt.engine import conversion
+from gossamer.crdt.engine.paging import blocks_in
+from gossamer.mesh.core.snapshot_offers import Offer
+from gossamer.mesh.state.base.records import stream_key
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.replica import Replica
 from tests import inside
 
 

@@ -8,27 +8,27 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from crdt import Document
-from mesh.base.messages import BlockRequest, Evidence, LinkMessage, SnapshotDone, Want
-from mesh.base.state_config import StateConfig
-from mesh.base.wire import decode, encode
-from mesh.core.snapshot_offers import Messages, SnapshotOffers
-from mesh.protocol.effects import Event, Held, Slot
-from mesh.protocol.facts import Fact
-from mesh.protocol.record import PROTOCOL_VERSION
-from mesh.state.base.services import Services
-from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.replica.logs import own_log
-from mesh.state.replica.logs.secret_change import belong
-from mesh.state.replica.model.actions import Actions
-from mesh.state.replica.model.fork_proof import hear
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.space import Space
-from mesh.state.spaces import Spaces
-from mesh.transport.base import KeyRange, Put, Storage, StorageFault
-from mesh.transport.frame import seal
-from mesh.transport.identity import Identity, Mesh, NodeId, Origin
+from gossamer.crdt import Document
+from gossamer.mesh.base.messages import BlockRequest, Evidence, LinkMessage, SnapshotDone, Want
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.mesh.core.snapshot_offers import Messages, SnapshotOffers
+from gossamer.mesh.protocol.effects import Event, Held, Slot
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.record import PROTOCOL_VERSION
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.replica.logs import own_log
+from gossamer.mesh.state.replica.logs.secret_change import belong
+from gossamer.mesh.state.replica.model.actions import Actions
+from gossamer.mesh.state.replica.model.fork_proof import hear
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.space import Space
+from gossamer.mesh.state.spaces import Spaces
+from gossamer.transport.base import KeyRange, Put, Storage, StorageFault
+from gossamer.transport.frame import seal
+from gossamer.transport.identity import Identity, Mesh, NodeId, Origin
 from tests import inside
 from tests.fake_env import FakeEnv, FastSuite
 

@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from gossamer import NodeConfig, StateConfig, WritesLost
-from mesh.base.messages import Have
-from sim import SimNode, World
-from sim.convergence import converged, everybody_sees_everybody
-from sim.scenarios.rights import agree
+from gossamer.mesh.base.messages import Have
+from gossamer.sim import SimNode, World
+from gossamer.sim.convergence import converged, everybody_sees_everybody
+from gossamer.sim.scenarios.rights import agree
 from tests import inside
 from tests.mesh.state.harness import Peer, frames_of, pair, slot_of
 

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from mesh.base.messages import Durable, Have
-from mesh.protocol.record import PROTOCOL_VERSION
-from mesh.state.members.absences import Absences
-from mesh.transport.frame import parse
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Durable, Have
+from gossamer.mesh.protocol.record import PROTOCOL_VERSION
+from gossamer.mesh.state.members.absences import Absences
+from gossamer.transport.frame import parse
+from gossamer.transport.identity import NodeId
 from tests import inside
 from tests.mesh.state.harness import Disk, Peer, Table, frames_of, slot_of
 from tests.mesh.state.test_slow_disks import turn

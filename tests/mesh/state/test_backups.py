@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.base.messages import Have
-from mesh.protocol.facts import (
+from gossamer.mesh.base.messages import Have
+from gossamer.mesh.protocol.facts import (
     LogForked,
     LogRenewed,
     StateLost,
     WritesLost,
 )
-from mesh.state.base import records
+from gossamer.mesh.state.base import records
 from tests.mesh.state.harness import Peer, Table, frames_of, own_log_seen, pair, slot_of
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.errors import SpaceReadOnly
-from mesh.protocol.facts import LogForked
+from gossamer.mesh.base.errors import SpaceReadOnly
+from gossamer.mesh.protocol.facts import LogForked
 from tests import inside
 from tests.mesh.state.harness import Disk, Peer, Table
 

@@ -11,20 +11,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdt import fold as with_events
-from mesh.base.messages import Durable, DurableAsk, Have
-from mesh.base.wire import decode
-from mesh.protocol.effects import Held
-from mesh.protocol.facts import Dropped
-from mesh.state.base import records
-from mesh.state.disk.memory import MemoryStorage
-from mesh.state.replica.logs import retirement
-from mesh.state.replica.model.replay import compact_frames
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.spooled_logs import SpooledLogs
-from mesh.transport.frame import parse
-from mesh.transport.identity import NodeId
-from mesh.transport.runtime.worker_process import WorkerProcess
+from gossamer.crdt import fold as with_events
+from gossamer.mesh.base.messages import Durable, DurableAsk, Have
+from gossamer.mesh.base.wire import decode
+from gossamer.mesh.protocol.effects import Held
+from gossamer.mesh.protocol.facts import Dropped
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.replica.logs import retirement
+from gossamer.mesh.state.replica.model.replay import compact_frames
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.spooled_logs import SpooledLogs
+from gossamer.transport.frame import parse
+from gossamer.transport.identity import NodeId
+from gossamer.transport.runtime.worker_process import WorkerProcess
 from tests import inside
 from tests.mesh.state.harness import MESH, Peer, Table, forged, slot_of, write
 

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.dangers import Danger
-from mesh.base.errors import NotConfirmed
-from mesh.state.base import records
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.errors import NotConfirmed
+from gossamer.mesh.state.base import records
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 from tests.mesh.state.harness import Disk, Peer, Table
 from tests.mesh.state.test_waiting import run
 

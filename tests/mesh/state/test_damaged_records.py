@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.errors import SpaceReadOnly
-from mesh.protocol.facts import (
+from gossamer.mesh.base.errors import SpaceReadOnly
+from gossamer.mesh.protocol.facts import (
     LogForked,
     LogRenewed,
     SpaceStalled,
@@ -16,11 +16,11 @@ from mesh.protocol.facts import (
     StateLost,
     WritesLost,
 )
-from mesh.state.base import records
-from mesh.state.replica.model.fork_proof import Proof
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.base import StorageFault
-from mesh.transport.frame import parse
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.model.fork_proof import Proof
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.base import StorageFault
+from gossamer.transport.frame import parse
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, forged, frames_of, pair, sealed, slot_of
 

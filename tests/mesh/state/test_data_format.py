@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from mesh import DataOfAnotherMesh, Node, StorageFault, UnknownDataFormat
-from mesh.state.disk.data_format import FILE, FORMAT
+from gossamer import DataOfAnotherMesh, Node, StorageFault, UnknownDataFormat
+from gossamer.mesh.state.disk.data_format import FILE, FORMAT
 
 LOCAL: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
 

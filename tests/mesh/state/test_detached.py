@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from gossamer import StorageFault
+from gossamer.mesh.state.replica.model.stored_blocks import StoredBlocks
 from gossamer.sim import World
-from mesh.state.replica.model.stored_blocks import StoredBlocks
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import (
     CONFIG,
@@ -38,7 +38,7 @@ needs_proc = pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="coun
 
 @pytest.fixture
 def room_for_refunds(small_blocks, monkeypatch):
-    monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 2000)
+    monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", 2000)
 
 
 async def write(node, sales=SALES):
@@ -81,8 +81,8 @@ async def test_a_stop_reads_no_block_and_leaves_a_database_without_a_log(tmp_pat
 async def test_each_stopped_node_keeps_its_records_while_later_ones_replace_them(
     tmp_path, monkeypatch, can_remove_open, saved_bytes_max
 ):
-    monkeypatch.setattr("mesh.transport.system.files.CAN_REMOVE_OPEN", can_remove_open)
-    monkeypatch.setattr("mesh.state.detached.SAVED_BYTES_MAX", saved_bytes_max)
+    monkeypatch.setattr("gossamer.transport.system.files.CAN_REMOVE_OPEN", can_remove_open)
+    monkeypatch.setattr("gossamer.mesh.state.detached.SAVED_BYTES_MAX", saved_bytes_max)
     earlier = []
     for life in range(3):
         data = tmp_path / str(life)
@@ -144,7 +144,7 @@ async def test_the_stopped_nodes_of_a_directory_share_one_descriptor_until_they_
 
 @needs_proc
 async def test_a_stopped_node_with_small_tables_keeps_no_descriptor(tmp_path, monkeypatch):
-    monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", 1 << 20)
     sales, _ = await stopped(tmp_path / "data")
     assert not open_files(tmp_path)
     shutil.rmtree(tmp_path / "data")
@@ -153,7 +153,7 @@ async def test_a_stopped_node_with_small_tables_keeps_no_descriptor(tmp_path, mo
 
 @pytest.mark.parametrize("resident_bytes_max", [0, 1 << 20])
 async def test_a_stopped_node_with_paged_tables_is_freed(tmp_path, monkeypatch, resident_bytes_max):
-    monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", resident_bytes_max)
+    monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", resident_bytes_max)
 
     async def run():
         async with node_in(tmp_path) as node:
@@ -231,7 +231,7 @@ class TestForks:
     async def test_a_child_reads_a_small_table_that_was_replaced_and_names_the_fork_for_a_large_one(
         self, tmp_path, room_for_refunds, monkeypatch
     ):
-        monkeypatch.setattr("mesh.state.detached.LENT_NS", 0)
+        monkeypatch.setattr("gossamer.mesh.state.detached.LENT_NS", 0)
         async with node_in(tmp_path) as node:
             child = Child(*await write(node))
             later = some_sales(range(100), cents=10)

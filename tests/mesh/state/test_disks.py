@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from crdt import fold
-from mesh.base.errors import BacklogFull, SpaceReadOnly
-from mesh.protocol.facts import (
+from gossamer.crdt import fold
+from gossamer.mesh.base.errors import BacklogFull, SpaceReadOnly
+from gossamer.mesh.protocol.facts import (
     Dropped,
     LogForked,
     LogRenewed,
     StateLost,
 )
-from mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.disk.memory import MemoryStorage
 from tests import inside
 from tests.mesh.state.harness import Disk, Peer, Table, pair, slot_of
 

@@ -8,24 +8,24 @@ from typing import Any
 
 import pytest
 
-from crdt import Document
-from mesh.base.messages import CHUNK_BYTES_MAX, StateAsk, StateHash
-from mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateRepaired
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.replica.compaction import checkpoints
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.repair import forced_compaction
-from mesh.state.replica.repair.divergence import version_of
-from mesh.state.replica.replica import Replica
-from mesh.transport.frame import seal
-from mesh.transport.identity import LOG_BYTES
-from sim import World
-from sim.chaos.byzantine import corrupt
-from sim.convergence import everybody_sees_everybody
-from sim.node import SimNode
-from sim.scenario import find
-from sim.scenarios.retired import TENDING, hear
-from sim.scenarios.rights import agree, invited
+from gossamer.crdt import Document
+from gossamer.mesh.base.messages import CHUNK_BYTES_MAX, StateAsk, StateHash
+from gossamer.mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateRepaired
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.replica.compaction import checkpoints
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.repair import forced_compaction
+from gossamer.mesh.state.replica.repair.divergence import version_of
+from gossamer.mesh.state.replica.replica import Replica
+from gossamer.sim import World
+from gossamer.sim.chaos.byzantine import corrupt
+from gossamer.sim.convergence import everybody_sees_everybody
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import find
+from gossamer.sim.scenarios.retired import TENDING, hear
+from gossamer.sim.scenarios.rights import agree, invited
+from gossamer.transport.frame import seal
+from gossamer.transport.identity import LOG_BYTES
 from tests import inside
 from tests.crdt.forgeries import HISTORIES, ORDER_DEPENDENT, edit, purge, purge_of
 from tests.mesh.state.harness import Peer, Table

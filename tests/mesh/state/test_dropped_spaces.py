@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from mesh.base.errors import NotConfirmed, SpaceDropped, SpaceReadOnly, TooManySpaces
-from mesh.protocol.effects import Ended
-from mesh.protocol.facts import Dropped, SpaceRemoved
-from mesh.protocol.generations import Generations, read_stream
-from mesh.state.base import records
-from mesh.transport.base import StorageFault
+from gossamer.mesh.base.errors import NotConfirmed, SpaceDropped, SpaceReadOnly, TooManySpaces
+from gossamer.mesh.protocol.effects import Ended
+from gossamer.mesh.protocol.facts import Dropped, SpaceRemoved
+from gossamer.mesh.protocol.generations import Generations, read_stream
+from gossamer.mesh.state.base import records
+from gossamer.transport.base import StorageFault
 from tests import inside
 from tests.mesh.state.harness import Peer, pair
 from tests.mesh.state.test_waiting import run

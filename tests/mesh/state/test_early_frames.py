@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mesh.state.base.early_frames import BufferBudget, EarlyFrames
-from mesh.transport.frame import seal
-from mesh.transport.identity import Identity, Mesh
+from gossamer.mesh.state.base.early_frames import BufferBudget, EarlyFrames
+from gossamer.transport.frame import seal
+from gossamer.transport.identity import Identity, Mesh
 
 MESH = Mesh("test", b"t" * 8, b"i" * 16, None)
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from gossamer import SpaceNotReady
-from sim import World
-from sim.convergence import everybody_sees_everybody
+from gossamer.sim import World
+from gossamer.sim.convergence import everybody_sees_everybody
 
 
 @dataclass

@@ -19,11 +19,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import ControlSocket, Node, StorageFault, Text
+from gossamer.mesh.core.compaction import CompactionExtension
+from gossamer.mesh.state.disk.space_budget import SpaceBudget
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World
-from mesh.core.compaction import CompactionExtension
-from mesh.state.disk.space_budget import SpaceBudget
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.statements import Privacy
 from tests.inside import replica
 from tests.mesh.cli.test_commands import gossamer
 
@@ -43,9 +43,9 @@ def small_blocks_and_no_secure_delete():
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sqlite3, "connect", connect_without_secure_delete)
-        patch.setattr("crdt.engine.paging.PAGED_MIN", PAGED_MIN)
-        patch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 8)
-        patch.setattr("crdt.tables.scanned_fields.ROWS_MIN", 4)
+        patch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", PAGED_MIN)
+        patch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 8)
+        patch.setattr("gossamer.crdt.tables.scanned_fields.ROWS_MIN", 4)
         yield
 
 
@@ -247,7 +247,7 @@ async def test_a_reader_of_the_database_is_reported(tmp_path, monkeypatch) -> No
     async with node_in(tmp_path / "shop") as node:
         deleted = await add_and_delete(node)
         with closing(sqlite3.connect(tmp_path / "shop/state.db")) as reader, monkeypatch.context() as patch:
-            patch.setattr("mesh.state.erasure.READERS_S", 0.0)
+            patch.setattr("gossamer.mesh.state.erasure.READERS_S", 0.0)
             reader.executescript("BEGIN; SELECT count(*) FROM frames")
             assert "is reading its database" in await problems_of(node)
         assert not await problems_of(node)
@@ -260,7 +260,7 @@ async def test_the_blocks_of_a_running_transfer_are_reported(tmp_path, monkeypat
         assert not await problems_of(node)
         deleted = marks_of(node.table("customers", Customer).pop("8"))
         with closing(replica(node.space()).snapshot()), monkeypatch.context() as patch:
-            patch.setattr("mesh.state.erasure.READERS_S", 0.0)
+            patch.setattr("gossamer.mesh.state.erasure.READERS_S", 0.0)
             assert "a transfer" in await problems_of(node)
             assert deleted & marks_in(tmp_path)
         assert not await problems_of(node)

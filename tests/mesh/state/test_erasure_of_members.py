@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import AccessDenied
+from gossamer.mesh.core.compaction import CompactionExtension
+from gossamer.mesh.trust.policy import COMPACT_REQUEST
 from gossamer.sim import World
-from mesh.core.compaction import CompactionExtension
-from mesh.trust.policy import COMPACT_REQUEST
 from tests.mesh.state.test_erasure import (
     PAGED_MIN,
     Customer,

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from gossamer import Node, SpaceNotReady
-from mesh.core.stored_members import has_data
-from mesh.state.base import records
-from sim import World
-from sim.node import SimNode
+from gossamer.mesh.core.stored_members import has_data
+from gossamer.mesh.state.base import records
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests import inside
 
 BATCHES = 6

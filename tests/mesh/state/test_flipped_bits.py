@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from gossamer import Node, NodeConfig, StateConfig, StorageFault
-from mesh.core.scrub import ScrubExtension
-from mesh.core.stopped_check import check_directory
+from gossamer.mesh.core.scrub import ScrubExtension
+from gossamer.mesh.core.stopped_check import check_directory
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import COMPACTING, require_queries, sales_in, settled, some_sales
 
@@ -59,8 +59,8 @@ class Mesh:
 
 @pytest.fixture
 async def mesh(tmp_path, monkeypatch):
-    monkeypatch.setattr("crdt.engine.paging.PAGED_MIN", 32)
-    monkeypatch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 8)
+    monkeypatch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", 32)
+    monkeypatch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 8)
     await fill(tmp_path / "pristine")
     return Mesh(tmp_path / "pristine", tmp_path / "case")
 

@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from mesh.state.disk import fork_gate
-from mesh.state.disk.read_only import ReadOnlyDatabase
-from mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.disk import fork_gate
+from gossamer.mesh.state.disk.read_only import ReadOnlyDatabase
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
 
 
 @pytest.mark.posix

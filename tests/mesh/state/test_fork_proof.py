@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.messages import Evidence
-from mesh.base.wire import encode
-from mesh.protocol.facts import Dropped
-from mesh.state.replica.model.fork_proof import Proof
-from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, SignedFrame, seal
-from mesh.transport.identity import ED25519, Identity
-from mesh.transport.mesh_keys import admission
+from gossamer.mesh.base.messages import Evidence
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol.facts import Dropped
+from gossamer.mesh.state.replica.model.fork_proof import Proof
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.frame import GENESIS, SignedFrame, seal
+from gossamer.transport.identity import ED25519, Identity
+from gossamer.transport.mesh_keys import admission
 from tests import inside
 from tests.mesh.state.harness import MESH as BENCH_MESH
 from tests.mesh.state.harness import Peer, Table

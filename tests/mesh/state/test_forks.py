@@ -5,15 +5,15 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.messages import Evidence
-from mesh.base.wire import encode
-from mesh.protocol.effects import Forked
-from mesh.protocol.facts import (
+from gossamer.mesh.base.messages import Evidence
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol.effects import Forked
+from gossamer.mesh.protocol.facts import (
     LogForked,
     LogRenewed,
     StateLost,
 )
-from mesh.transport.frame import GENESIS, parse
+from gossamer.transport.frame import GENESIS, parse
 from tests.mesh.state.harness import Peer, Table, forged, frames_of, pair, slot_of
 
 

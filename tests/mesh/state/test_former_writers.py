@@ -7,11 +7,11 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from crdt import Change
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.logs import forks
-from mesh.state.replica.model import replay
-from mesh.transport.identity import NodeId
+from gossamer.crdt import Change
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.logs import forks
+from gossamer.mesh.state.replica.model import replay
+from gossamer.transport.identity import NodeId
 from tests.mesh.state.harness import Peer, Table
 
 WRITERS = 24

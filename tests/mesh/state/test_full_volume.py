@@ -28,16 +28,16 @@ from gossamer import (
     TaskContext,
     create_backup,
 )
-from mesh.core.diagnosis import diagnose
-from mesh.extensions.records import retention
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.state import disk_status
-from mesh.state.disk import space_budget
-from mesh.state.disk.journal import JournalEntry, merged, nothing
-from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.replica.compaction import checkpoints
-from mesh.state.replica.writing import writer
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.extensions.records import retention
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.state import disk_status
+from gossamer.mesh.state.disk import space_budget
+from gossamer.mesh.state.disk.journal import JournalEntry, merged, nothing
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.replica.compaction import checkpoints
+from gossamer.mesh.state.replica.writing import writer
 from tests import inside
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk

@@ -11,15 +11,15 @@ import msgspec
 import pydantic
 import pytest
 
-from crdt.tables import index as indexes
-from crdt.tables.index import mirror_of
-from crdt.tables.mirror_table import MirrorTable
-from crdt.tables.model import model_of
-from crdt.tables.outline import outline_of
-from crdt.tables.outlined_model import outlined_model
-from crdt.tables.signature import signature_of
 from gossamer import Range
 from gossamer.crdt import Document
+from gossamer.crdt.tables import index as indexes
+from gossamer.crdt.tables.index import mirror_of
+from gossamer.crdt.tables.mirror_table import MirrorTable
+from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.outlined_model import outlined_model
+from gossamer.crdt.tables.signature import signature_of
 from tests.mesh.state.test_large_tables import SEEDS, Sale, node_in, settled, some_sales, state_of
 from tests.mesh.state.test_sql_properties import copy_at_rest
 

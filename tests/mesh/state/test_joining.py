@@ -5,16 +5,16 @@ import threading
 
 import pytest
 
-from crdt import Document, fold
-from crdt.engine import snapshot as snapshots
-from mesh import Node, NodeConfig
-from mesh.base.state_config import StateConfig
-from mesh.state.disk.journal import Journal
-from mesh.state.replica.joining import new_document
-from mesh.state.replica.joining.rebuilding import rebuild
-from mesh.state.replica.model.actions import RunOnThread
-from mesh.state.replica.model.state import BaseLock
-from mesh.transport.base import SECOND
+from gossamer import Node, NodeConfig
+from gossamer.crdt import Document, fold
+from gossamer.crdt.engine import snapshot as snapshots
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.disk.journal import Journal
+from gossamer.mesh.state.replica.joining import new_document
+from gossamer.mesh.state.replica.joining.rebuilding import rebuild
+from gossamer.mesh.state.replica.model.actions import RunOnThread
+from gossamer.mesh.state.replica.model.state import BaseLock
+from gossamer.transport.base import SECOND
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, frames_of, pair
 
@@ -253,7 +253,7 @@ def test_released_documents_are_empty():
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_garbage_of_a_large_space_is_collected_in_many_turns_while_writes_go_on(monkeypatch, is_replaced):
-    monkeypatch.setattr("crdt.engine.garbage.STEP_WORK", 1)
+    monkeypatch.setattr("gossamer.crdt.engine.garbage.STEP_WORK", 1)
     monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: SECOND)
     table, *peers = pair(gc_interval_s=5.0)
     for number in range(8):

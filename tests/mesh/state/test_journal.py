@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.state_config import StateConfig
-from mesh.state.base import records
-from mesh.state.disk.journal import DEFERRED_BYTES_MAX, GIVE_WAY_NS_MAX, LONG_TURN_NS, YIELD_NS, Journal
-from mesh.state.disk.memory import MemoryStorage
-from mesh.transport.base import SECOND, KeyRange, Put, StorageFault
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.journal import DEFERRED_BYTES_MAX, GIVE_WAY_NS_MAX, LONG_TURN_NS, YIELD_NS, Journal
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.transport.base import SECOND, KeyRange, Put, StorageFault
 from tests.fake_env import FakeEnv
 from tests.mesh.state.harness import Peer, pair, slot_of
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import nullcontext
 from random import Random
 
-from mesh.base.state_config import StateConfig
-from mesh.state.disk.journal import Journal
-from mesh.state.disk.volume import VolumeFull
-from mesh.transport.base import StorageFault
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.disk.journal import Journal
+from gossamer.mesh.state.disk.volume import VolumeFull
+from gossamer.transport.base import StorageFault
 from tests.fake_env import FakeEnv
 from tests.mesh.state.harness import Disk
 

@@ -11,17 +11,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.state_config import StateConfig
-from mesh.protocol.facts import LogRenewed, StateDamaged, StateLost
-from mesh.state.base import records
-from mesh.state.disk import pieces
-from mesh.state.disk.journal import Journal
-from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.disk.sweeper import Sweeper
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.base import KeyRange, Put
-from mesh.transport.identity import SIGNATURE_BYTES, Identity
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.protocol.facts import LogRenewed, StateDamaged, StateLost
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import pieces
+from gossamer.mesh.state.disk.journal import Journal
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.disk.sweeper import Sweeper
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.base import KeyRange, Put
+from gossamer.transport.identity import SIGNATURE_BYTES, Identity
 from tests import inside
 from tests.fake_env import FakeEnv
 from tests.mesh.state.harness import MESH, Disk, Peer, Table
@@ -33,7 +33,7 @@ COMPACTING = {"seal_items": 4, "fold_frames": 8, "fold_bytes": 1000}
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few hundred bytes are many pieces, and swept in many turns."""
     monkeypatch.setattr(pieces, "PIECE_BYTES", 100)
-    monkeypatch.setattr("mesh.state.disk.sweeper.SWEPT_BYTES", 700)
+    monkeypatch.setattr("gossamer.mesh.state.disk.sweeper.SWEPT_BYTES", 700)
 
 
 def in_base(disk: MemoryStorage) -> list[bytes]:

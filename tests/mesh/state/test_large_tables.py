@@ -12,15 +12,15 @@ from typing import Annotated
 
 import pytest
 
-from crdt.engine.paging import blocks_in
 from gossamer import Node, NodeConfig, Range, StateConfig, StorageFault
 from gossamer.crdt import Counter
+from gossamer.crdt.engine.paging import blocks_in
+from gossamer.mesh.protocol.facts import PeerMisbehaved, StateDamaged
+from gossamer.mesh.state.base import records
 from gossamer.sim import World, converged
-from mesh.protocol.facts import PeerMisbehaved, StateDamaged
-from mesh.state.base import records
-from sim.chaos import draws
-from sim.clients.workload import Workload
-from sim.scenarios import chaos
+from gossamer.sim.chaos import draws
+from gossamer.sim.clients.workload import Workload
+from gossamer.sim.scenarios import chaos
 from tests import inside
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.harness import Disk, Peer, Table
@@ -278,14 +278,14 @@ def test_a_node_without_members_loses_only_the_damaged_block_and_says_so():
 def test_a_crash_at_any_commit_of_the_migration_loses_nothing(commits, monkeypatch):
     table = Table()
     with monkeypatch.context() as before:
-        before.setattr("crdt.engine.paging.PAGED_MIN", 10**9)
+        before.setattr("gossamer.crdt.engine.paging.PAGED_MIN", 10**9)
         old = compacted(table)
         sales_in(old.space())["s0"] = Sale("a", 99)
         table.env.run_for(1.0)
         digest, disk = old.space().digest(), old.disk
         old.crash()
     assert not list(disk.scan(records.BLOCKS, b""))
-    monkeypatch.setattr("mesh.state.replica.compaction.base.PAGED_COMMIT_BYTES", 6000)
+    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.base.PAGED_COMMIT_BYTES", 6000)
     last = disk.commits + commits
 
     def gate(done):
@@ -307,8 +307,10 @@ def test_a_crash_at_any_commit_of_the_migration_loses_nothing(commits, monkeypat
 
 
 def test_a_large_unpaged_part_is_compacted_by_a_replay(monkeypatch):
-    monkeypatch.setattr("mesh.state.replica.compaction.compactor.REWRITTEN_MULTIPLE", 1000)  # so that none is put off
-    monkeypatch.setattr("mesh.state.replica.compaction.checkpoints.UNPAGED_WEIGHT_MAX", 2)
+    monkeypatch.setattr(
+        "gossamer.mesh.state.replica.compaction.compactor.REWRITTEN_MULTIPLE", 1000
+    )  # so that none is put off
+    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.checkpoints.UNPAGED_WEIGHT_MAX", 2)
     table = Table()
     a = Peer(table, "a", **COMPACTING)
     for round in range(4):
@@ -377,7 +379,7 @@ async def settled(node):
 
 
 async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_changed(tmp_path, model, monkeypatch):
-    monkeypatch.setattr("mesh.state.replica.indexes.CHECK_AFTER_NS", 10**15)
+    monkeypatch.setattr("gossamer.mesh.state.replica.indexes.CHECK_AFTER_NS", 10**15)
 
     async def start(least=0, index="cents"):
         """The number of records that fit, and how many were read to learn that."""
@@ -421,8 +423,8 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
 
 
 async def test_a_row_that_no_sample_shows_to_be_wrong_is_corrected_in_the_background(tmp_path, model, monkeypatch):
-    monkeypatch.setattr("mesh.state.replica.indexes.CHECK_AFTER_NS", 0)
-    monkeypatch.setattr("crdt.tables.index.Index.spot_check", lambda *_: None)
+    monkeypatch.setattr("gossamer.mesh.state.replica.indexes.CHECK_AFTER_NS", 0)
+    monkeypatch.setattr("gossamer.crdt.tables.index.Index.spot_check", lambda *_: None)
     async with node_in(tmp_path / "data") as node:
         sales = node.table("sales", model().Sale)
         node.table("sales", Sale).update(some_sales(range(300), cents=5) | {"s77": Sale("a", 0)})
@@ -507,7 +509,7 @@ async def test_a_dropped_space_leaves_no_index_and_no_block(tmp_path):
 
 @pytest.mark.parametrize("share", [0.1, 0.3, 0.5, 0.7, 0.9])
 async def test_a_large_file_with_broken_pages_is_salvaged_at_the_latest_by_a_restart(tmp_path, monkeypatch, share):
-    monkeypatch.setattr("mesh.state.disk.sqlite.CHECKED_BYTES_MAX", 0)
+    monkeypatch.setattr("gossamer.mesh.state.disk.sqlite.CHECKED_BYTES_MAX", 0)
     expected = some_sales(range(1000))
     async with node_in(tmp_path) as node:
         sales_in(node.space()).update(expected)

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from crdt.tables import statement
 from gossamer import InvalidValue
+from gossamer.crdt.tables import statement
 from gossamer.sim import World
-from mesh.transport.base import SECOND
+from gossamer.transport.base import SECOND
 from tests import inside
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_sql import ENDLESS, lone_node

@@ -7,15 +7,15 @@ from random import Random
 
 import pytest
 
-from crdt.engine.paging import blocks_in
 from gossamer import ControlSocket, Node, SpaceNotReady, StorageFault, create_backup, verify_backup
+from gossamer.crdt.engine.paging import blocks_in
+from gossamer.mesh.control.node_requests import diagnosis
+from gossamer.mesh.core import scrub
+from gossamer.mesh.core.scrub import ScrubExtension
+from gossamer.mesh.core.serving import Serving
+from gossamer.mesh.protocol.facts import StateDamaged, StateIncomplete
+from gossamer.mesh.state.base import records
 from gossamer.sim import World
-from mesh.control.node_requests import diagnosis
-from mesh.core import scrub
-from mesh.core.scrub import ScrubExtension
-from mesh.core.serving import Serving
-from mesh.protocol.facts import StateDamaged, StateIncomplete
-from mesh.state.base import records
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.state.test_flipped_bits import reported_by
@@ -33,8 +33,8 @@ from tests.mesh.state.test_salvage import find_damage, heard_in, reporters, rot_
 
 @pytest.fixture(autouse=True)
 def small_tables(monkeypatch):
-    monkeypatch.setattr("crdt.engine.paging.PAGED_MIN", 32)
-    monkeypatch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 8)
+    monkeypatch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", 32)
+    monkeypatch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 8)
 
 
 def rot(host, table):
@@ -376,7 +376,7 @@ async def test_a_backup_notices_a_block_that_has_vanished(tmp_path):
 
 
 async def test_a_wrong_key_in_the_index_of_a_large_file_loses_no_block(tmp_path, monkeypatch):
-    monkeypatch.setattr("mesh.state.disk.sqlite.CHECKED_BYTES_MAX", 0)
+    monkeypatch.setattr("gossamer.mesh.state.disk.sqlite.CHECKED_BYTES_MAX", 0)
     await fill(tmp_path)
     path = tmp_path / "state.db"
     with closing(sqlite3.connect(path)) as db:

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from gossamer import Node
-from mesh.base.reader import Reader
-from mesh.state.space import Space
+from gossamer.mesh.base.reader import Reader
+from gossamer.mesh.state.space import Space
 from tests import inside
 
 

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from crdt.engine.paging import blocks_in, maps_in
 from gossamer import NodeConfig, StateConfig
+from gossamer.crdt.engine.paging import blocks_in, maps_in
+from gossamer.mesh.state.base import records
 from gossamer.sim import World, converged
-from mesh.state.base import records
 from tests import inside
 from tests.mesh.state.format_5 import Sale, damage, formats_in, sales_in, snapshots_in_format_5, some_sales
 from tests.mesh.state.test_large_tables import require_no_spare_blocks
@@ -22,9 +22,9 @@ COUNT = 60
 
 @pytest.fixture
 def small_steps(monkeypatch):
-    monkeypatch.setattr("mesh.state.replica.compaction.migration.STEP_BYTES", 2000)
-    monkeypatch.setattr("mesh.state.replica.compaction.migration.STEP_MULTIPLE", 0)
-    monkeypatch.setattr("mesh.state.replica.compaction.base.PAGED_COMMIT_BYTES", 1200)
+    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.migration.STEP_BYTES", 2000)
+    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.migration.STEP_MULTIPLE", 0)
+    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.base.PAGED_COMMIT_BYTES", 1200)
 
 
 def stopped_on_format_5(world, sales=None):

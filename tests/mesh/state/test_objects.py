@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from crdt import Counter, Map
-from mesh.state.base import records
+from gossamer.crdt import Counter, Map
+from gossamer.mesh.state.base import records
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, slot_of
 

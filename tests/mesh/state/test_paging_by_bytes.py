@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from crdt.engine.paging import has_maps_to_convert
 from gossamer import NodeConfig, StateConfig
 from gossamer.crdt import Document
+from gossamer.crdt.engine.paging import has_maps_to_convert
+from gossamer.mesh.state.base import records
 from gossamer.sim import World
-from mesh.state.base import records
 from tests import inside
 from tests.mesh.state.harness import Peer, Table
 
@@ -107,7 +107,7 @@ def test_the_small_tables_of_an_earlier_release_are_paged_at_the_next_start(larg
 
 
 def test_a_start_loads_the_smallest_tables_of_all_spaces_that_fit(monkeypatch):
-    monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 45_000)
+    monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", 45_000)
     monkeypatch.setattr(WEIGHT_MAX, 0)
     a = Peer(Table(), "a", **COMPACTING)
     store(a, {"large": letters(60, 1000), "middle": letters(30, 1000), "small": letters(10, 1000)})
@@ -138,7 +138,7 @@ def test_damage_that_a_start_finds_in_a_small_table_is_repaired_from_a_peer():
 
 
 def test_only_a_table_with_many_records_or_bytes_has_an_index_in_the_background(monkeypatch):
-    monkeypatch.setattr("crdt.engine.paging.LARGE_BYTES", 50_000)
+    monkeypatch.setattr("gossamer.crdt.engine.paging.LARGE_BYTES", 50_000)
     a = Peer(Table(), "a", **COMPACTING)
     tables = {"large": letters(10, 6000), "small": letters(10, 10)}
     store(a, tables)

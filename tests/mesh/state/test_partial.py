@@ -14,21 +14,21 @@ from unittest.mock import patch
 import pytest
 
 from gossamer import Closed, Node, NotConfirmed, NotHandedOver, SpaceDropped, SpaceNotReady
-from mesh.base.messages import Digest, Listen, Probe, ProbeAck, Shuffle
-from mesh.base.wire import decode
-from mesh.control.state_requests import Get
-from mesh.core.config import NodeConfig
-from mesh.core.holders_extension import HoldersExtension
-from mesh.extensions.observe.web.control import Spaces
-from mesh.state.holders.exchange import Exchange
-from mesh.transport.frame import is_signed_frame
-from mesh.transport.link import EstablishedLink
-from mesh.trust.statements import Privacy
-from sim import World
-from sim.extensions.namespaces.scenarios.private import NAMESPACE, grant, sign, withdraw
-from sim.node import SimNode
-from sim.scenarios.partial_spaces import CONFIG, holders, stores
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.mesh.base.messages import Digest, Listen, Probe, ProbeAck, Shuffle
+from gossamer.mesh.base.wire import decode
+from gossamer.mesh.control.state_requests import Get
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.holders_extension import HoldersExtension
+from gossamer.mesh.extensions.observe.web.control import Spaces
+from gossamer.mesh.state.holders.exchange import Exchange
+from gossamer.mesh.trust.statements import Privacy
+from gossamer.sim import World
+from gossamer.sim.extensions.namespaces.scenarios.private import NAMESPACE, grant, sign, withdraw
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenarios.partial_spaces import CONFIG, holders, stores
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.transport.frame import is_signed_frame
+from gossamer.transport.link import EstablishedLink
 from tests import inside
 from tests.inside import replicas
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.errors import SpaceReadOnly, SpaceRestoring
-from mesh.protocol.facts import LogForked, StateLost
-from mesh.transport.frame import parse
+from gossamer.mesh.base.errors import SpaceReadOnly, SpaceRestoring
+from gossamer.mesh.protocol.facts import LogForked, StateLost
+from gossamer.transport.frame import parse
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, forged, frames_of, own_log_seen, pair, slot_of
 from tests.mesh.state.test_waiting import run

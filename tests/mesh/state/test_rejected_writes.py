@@ -2,8 +2,8 @@
 
 import pytest
 
-from mesh.state.replica.logs import rejected_writes
-from mesh.transport.frame import parse
+from gossamer.mesh.state.replica.logs import rejected_writes
+from gossamer.transport.frame import parse
 from tests import inside
 from tests.mesh.state.harness import frames_of, pair, slot_of
 

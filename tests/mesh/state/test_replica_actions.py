@@ -9,17 +9,25 @@ from typing import Any
 
 import pytest
 
-from crdt.engine.rewrite_cost import RewriteCost
-from mesh.base.errors import SpaceReadOnly
-from mesh.base.state_config import StateConfig
-from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.write_limits import WriteLimits
-from mesh.state.replica.compaction import base, compactor, shrinking
-from mesh.state.replica.model.actions import Actions, ForceCompaction, RunOnThread, Save, SaveWithRetry, Start, Sweep
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import Base, CompactionState
-from mesh.state.replica.model.stored_blocks import StoredBlocks
-from mesh.transport.base import StorageFault
+from gossamer.crdt.engine.rewrite_cost import RewriteCost
+from gossamer.mesh.base.errors import SpaceReadOnly
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.disk.memory import MemoryStorage
+from gossamer.mesh.state.disk.write_limits import WriteLimits
+from gossamer.mesh.state.replica.compaction import base, compactor, shrinking
+from gossamer.mesh.state.replica.model.actions import (
+    Actions,
+    ForceCompaction,
+    RunOnThread,
+    Save,
+    SaveWithRetry,
+    Start,
+    Sweep,
+)
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import Base, CompactionState
+from gossamer.mesh.state.replica.model.stored_blocks import StoredBlocks
+from gossamer.transport.base import StorageFault
 from tests import inside
 from tests.mesh.state.harness import Peer, Table
 

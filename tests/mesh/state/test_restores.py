@@ -8,8 +8,8 @@ from itertools import product
 import pytest
 
 from gossamer import NodeConfig, StateConfig, WritesLost
-from sim import SimNode, World
-from sim.convergence import converged, everybody_sees_everybody
+from gossamer.sim import SimNode, World
+from gossamer.sim.convergence import converged, everybody_sees_everybody
 from tests.mesh.state.test_absent_members import BOUND, CONFIG, LIMITS, log_bytes
 
 

@@ -10,24 +10,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt.engine.paging import blocks_in
 from gossamer import NodeConfig, SpaceNotReady, StateConfig
+from gossamer.crdt.engine.paging import blocks_in
+from gossamer.mesh.base.messages import CHUNK_BYTES_MAX, OPEN_OFFERS_MAX, BlockData, BlockRequest, SnapshotOffer
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.cli.commands.nodes import _progress_of
+from gossamer.mesh.control.export_requests import ExportSpace
+from gossamer.mesh.core import snapshot_offers
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.extensions.observe.web.control import Spaces
+from gossamer.mesh.protocol.facts import Dropped, PeerMisbehaved
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.state.disk.volume import DiskSpace, VolumeFull
+from gossamer.mesh.state.intake import block_fetches
+from gossamer.mesh.state.replica.joining.chunks import Chunker, digest_of
+from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World, converged
-from mesh.base.messages import CHUNK_BYTES_MAX, OPEN_OFFERS_MAX, BlockData, BlockRequest, SnapshotOffer
-from mesh.base.wire import encode
-from mesh.cli.commands.nodes import _progress_of
-from mesh.control.export_requests import ExportSpace
-from mesh.core import snapshot_offers
-from mesh.core.control_request import NotSo
-from mesh.extensions.observe.web.control import Spaces
-from mesh.protocol.facts import Dropped, PeerMisbehaved
-from mesh.state.base import records
-from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.disk.volume import DiskSpace, VolumeFull
-from mesh.state.intake import block_fetches
-from mesh.state.replica.joining.chunks import Chunker, digest_of
-from mesh.trust.statements import Privacy
-from sim.extensions.namespaces.scenarios.private import grant, sign, withdraw
+from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign, withdraw
 from tests import inside
 from tests.mesh.cli.test_commands import gossamer
 
@@ -42,8 +42,8 @@ class Article:
 
 @pytest.fixture(autouse=True)
 def few_records(monkeypatch):
-    monkeypatch.setattr("crdt.engine.paging.PAGED_MIN", 16)
-    monkeypatch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 4)
+    monkeypatch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", 16)
+    monkeypatch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 4)
 
 
 def fill_table(space, size=600_000, seed=1):
@@ -400,7 +400,7 @@ def test_a_peer_that_sends_other_bytes_than_were_requested_is_reported(spoil, mo
 def test_blocks_that_have_the_right_digest_but_are_malformed_are_refused_and_removed(monkeypatch):
     with World(seed=1) as world:
         with monkeypatch.context() as patch:
-            patch.setattr("crdt.core.blocks.LIVE", 0)  # the list then announces no live entries
+            patch.setattr("gossamer.crdt.core.blocks.LIVE", 0)  # the list then announces no live entries
             office_with(world, size=100_000)
         branch = branch_of(world)
         faults = facts_of(branch, PeerMisbehaved)

@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from crdt.core.blocks import position_of
 from gossamer import MeshError, SpaceReadOnly, StorageFault
+from gossamer.crdt.core.blocks import position_of
+from gossamer.mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateIncomplete
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.repair import salvage
 from gossamer.sim import World
-from mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateIncomplete
-from mesh.state.base import records
-from mesh.state.replica.repair import salvage
 from tests import inside
 from tests.mesh.state.test_large_tables import COMPACTING, CONFIG, SEEDS, Sale, sales_in, some_sales, state_of
 
@@ -150,8 +150,8 @@ def test_a_holder_does_not_delete_its_copy_while_the_keeper_needs_it(monkeypatch
         world.run_for(10.0)
         keeper, user = sorted(hosts, key=lambda host: not is_keeper(host))
         with monkeypatch.context() as delayed:
-            delayed.setattr("mesh.state.members.repairs.Repairs._ask", lambda *_: None)
-            delayed.setattr("mesh.state.members.comparisons.Comparisons._begin", lambda *_: (_ for _ in ()))
+            delayed.setattr("gossamer.mesh.state.members.repairs.Repairs._ask", lambda *_: None)
+            delayed.setattr("gossamer.mesh.state.members.comparisons.Comparisons._begin", lambda *_: (_ for _ in ()))
             rot_sales(keeper, name="shop")
             find_damage(world, keeper, "shop")
             world.run_in(user, close_space(user))

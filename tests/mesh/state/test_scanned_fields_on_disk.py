@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from crdt.tables.index import mirror_of
 from gossamer import Node
-from mesh.core.scrub import ScrubExtension
+from gossamer.crdt.tables.index import mirror_of
+from gossamer.mesh.core.scrub import ScrubExtension
 from tests.crdt import queries
 from tests.mesh.state.test_large_tables import (
     SEEDS,

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import DataOfAnotherMesh
-from mesh.base.messages import Have
-from mesh.protocol.effects import Forked
-from mesh.protocol.facts import LogForked, LogRenewed, StateLost, WritesLost
-from mesh.state.base import records
-from mesh.state.replica.logs import secret_change
-from mesh.state.replica.logs.secret_change import KEY, META, MeshRecord, belong
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport import identity
-from mesh.transport.frame import NO_LONGER_KNOWN, is_signed_frame, parse, parse_stub, prefixed
-from mesh.transport.identity import Identity, Mesh
+from gossamer.mesh.base.errors import DataOfAnotherMesh
+from gossamer.mesh.base.messages import Have
+from gossamer.mesh.protocol.effects import Forked
+from gossamer.mesh.protocol.facts import LogForked, LogRenewed, StateLost, WritesLost
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.logs import secret_change
+from gossamer.mesh.state.replica.logs.secret_change import KEY, META, MeshRecord, belong
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport import identity
+from gossamer.transport.frame import NO_LONGER_KNOWN, is_signed_frame, parse, parse_stub, prefixed
+from gossamer.transport.identity import Identity, Mesh
 from tests import inside
 from tests.mesh.state import harness
 from tests.mesh.state.harness import MESH, Disk, Peer, Table, forged, frames_of, slot_of

@@ -7,9 +7,9 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.base.state_config import StateConfig
-from mesh.state.replica.writing import signer
-from mesh.state.replica.writing.signer import FrameBatcher
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.replica.writing import signer
+from gossamer.mesh.state.replica.writing.signer import FrameBatcher
 from tests.mesh.messaging.test_publisher import FakeEnv
 
 

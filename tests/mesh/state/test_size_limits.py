@@ -1,8 +1,8 @@
 """More state comes from a peer than a node takes, or than its disk keeps up with."""
 
-from mesh import Dropped, NodeConfig, PeerMisbehaved
-from mesh.base.state_config import StateConfig
-from sim import World, converged
+from gossamer import Dropped, NodeConfig, PeerMisbehaved
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.sim import World, converged
 
 
 def test_a_snapshot_too_large_is_reported_bans_nobody_and_comes_once_the_limit_is_raised():

@@ -9,13 +9,13 @@ from random import Random
 
 import pytest
 
-from mesh.base.errors import SpaceReadOnly
-from mesh.base.messages import ConfirmAsk, Durable, DurableAsk
-from mesh.base.wire import decode
-from mesh.protocol.facts import LogForked
-from mesh.transport.base import Thread
-from mesh.transport.frame import parse
-from mesh.transport.identity import Origin
+from gossamer.mesh.base.errors import SpaceReadOnly
+from gossamer.mesh.base.messages import ConfirmAsk, Durable, DurableAsk
+from gossamer.mesh.base.wire import decode
+from gossamer.mesh.protocol.facts import LogForked
+from gossamer.transport.base import Thread
+from gossamer.transport.frame import parse
+from gossamer.transport.identity import Origin
 from tests import inside
 from tests.mesh.state.harness import Disk, Peer, Table, frames_of, slot_of
 

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from gossamer import MeshError, NodeConfig, StateConfig, StorageFault
+from gossamer.mesh.state.base import records
 from gossamer.sim import World, converged
-from mesh.state.base import records
 from tests import inside
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 200))]

@@ -6,16 +6,16 @@ from random import Random
 
 import pytest
 
-from mesh.base.messages import BLOCK_DATA_BYTES, BlockData, BlockRequest, SnapshotOffer
-from mesh.base.wire import decode
-from mesh.protocol.facts import Dropped
-from mesh.protocol.reasons import DropReason
-from mesh.state.disk.pieces import PieceReader
-from mesh.state.intake.block_fetches import FETCHES_MAX, REQUESTS_AHEAD, STALL_NS
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.base import SECOND
-from mesh.transport.errors import PeerFault
-from mesh.transport.frame import parse, parse_stub
+from gossamer.mesh.base.messages import BLOCK_DATA_BYTES, BlockData, BlockRequest, SnapshotOffer
+from gossamer.mesh.base.wire import decode
+from gossamer.mesh.protocol.facts import Dropped
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.disk.pieces import PieceReader
+from gossamer.mesh.state.intake.block_fetches import FETCHES_MAX, REQUESTS_AHEAD, STALL_NS
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.transport.base import SECOND
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.frame import parse, parse_stub
 from tests import inside
 from tests.mesh.state.harness import MESH, Peer, Table, pair, slot_of, write
 

@@ -9,19 +9,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdt import Document
-from mesh.base.errors import TooManySpaces
-from mesh.base.state_config import FRAME_OPERATIONS, TURN_NS_MAX, StateConfig
-from mesh.protocol.effects import Gap, Held, Implied, Repeated
-from mesh.protocol.facts import (
+from gossamer.crdt import Document
+from gossamer.mesh.base.errors import TooManySpaces
+from gossamer.mesh.base.state_config import FRAME_OPERATIONS, TURN_NS_MAX, StateConfig
+from gossamer.mesh.protocol.effects import Gap, Held, Implied, Repeated
+from gossamer.mesh.protocol.facts import (
     ClockAhead,
     ClockUnset,
     Dropped,
     SpaceStalled,
 )
-from mesh.state.disk.journal import DEFERRED_BYTES_MAX, Journal
-from mesh.transport.base import SECOND
-from mesh.transport.frame import GENESIS, parse
+from gossamer.mesh.state.disk.journal import DEFERRED_BYTES_MAX, Journal
+from gossamer.transport.base import SECOND
+from gossamer.transport.frame import GENESIS, parse
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, forged, frames_of, pair, sealed, slot_of
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mesh.state.disk.temporary_space import TemporarySpace
-from mesh.transport.base import SECOND
+from gossamer.mesh.state.disk.temporary_space import TemporarySpace
+from gossamer.transport.base import SECOND
 from tests.lan.test_kills import small_disk as small_disk
 
 pytestmark = pytest.mark.posix

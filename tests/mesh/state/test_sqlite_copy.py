@@ -10,7 +10,7 @@ from datetime import UTC, datetime, time
 import pytest
 
 from gossamer import InvalidValue
-from mesh.state.disk import sqlite_copy
+from gossamer.mesh.state.disk import sqlite_copy
 from tests import inside
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually

@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.state.disk.memory import MemoryStorage, open_storage
-from mesh.state.disk.sqlite import FILE, SqliteStorage
-from mesh.transport.base import KeyRange, Put, Storage, StorageFault, StorageInUse
+from gossamer.mesh.state.disk.memory import MemoryStorage, open_storage
+from gossamer.mesh.state.disk.sqlite import FILE, SqliteStorage
+from gossamer.transport.base import KeyRange, Put, Storage, StorageFault, StorageInUse
 from tests import inside
 
 KEYS = st.binary(min_size=1, max_size=3)
@@ -81,7 +81,7 @@ def test_what_was_committed_is_there_after_a_restart(directory: str) -> None:
 def test_a_file_is_as_large_as_what_is_left_in_it_at_the_next_start(
     directory: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.state.disk.sqlite.FREE_BYTES", 1 << 20)
+    monkeypatch.setattr("gossamer.mesh.state.disk.sqlite.FREE_BYTES", 1 << 20)
     storage, file = SqliteStorage(directory), Path(directory, "state.db")
     storage.commit([("t", bytes([key]), os.urandom(64 << 10)) for key in range(64)])
     kept = list(storage.scan("t", b"", b"\x10"))
@@ -273,7 +273,7 @@ def test_a_broken_file_that_cannot_be_moved_aside_is_a_storage_fault_and_lets_go
         raise PermissionError("read-only file system")
 
     with monkeypatch.context() as patch:
-        patch.setattr("mesh.state.disk.sqlite.is_whole", lambda connection, table: False)
+        patch.setattr("gossamer.mesh.state.disk.sqlite.is_whole", lambda connection, table: False)
         patch.setattr(Path, "rename", refuse)
         with pytest.raises(StorageFault, match=r"state\.db.*read-only"):
             SqliteStorage(directory)
@@ -352,8 +352,8 @@ def test_a_start_that_cannot_compact_its_file_logs_why(
         assert path.parent == Path(directory)
         raise OSError("No space left on device")
 
-    monkeypatch.setattr("mesh.state.disk.sqlite.FREE_BYTES", 1 << 16)
-    monkeypatch.setattr("mesh.state.disk.sqlite.create_private", refuse)
+    monkeypatch.setattr("gossamer.mesh.state.disk.sqlite.FREE_BYTES", 1 << 16)
+    monkeypatch.setattr("gossamer.mesh.state.disk.sqlite.create_private", refuse)
     storage = SqliteStorage(directory)
     storage.commit([("t", b"large", bytes(1 << 18)), ("t", b"small", b"kept")])
     storage.commit([], [("t", b"large", b"m")])

@@ -13,13 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import Node, NodeConfig, Store
-from mesh.base.errors import Closed, StorageFault
-from mesh.base.state_config import StateConfig
-from mesh.state.base import records
-from mesh.state.store import KEY_BYTES_MAX, UPDATE_BYTES_MAX
-from mesh.transport.errors import ValueRefused
-from sim import World
+from gossamer import Node, NodeConfig, Store
+from gossamer.mesh.base.errors import Closed, StorageFault
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.store import KEY_BYTES_MAX, UPDATE_BYTES_MAX
+from gossamer.sim import World
+from gossamer.transport.errors import ValueRefused
 
 QUIET: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
 KEYS = st.text(st.sampled_from("aäz/\N{MUSICAL SYMBOL G CLEF}"), min_size=1, max_size=3)

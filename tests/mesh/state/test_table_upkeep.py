@@ -122,7 +122,7 @@ def test_a_reader_can_neither_expire_nor_fill():
 
 
 def test_the_blocking_form_expires_in_several_turns_of_the_loop(monkeypatch):
-    monkeypatch.setattr("mesh.state.table.EXPIRED_IN_ONE_TURN", 4)
+    monkeypatch.setattr("gossamer.mesh.state.table.EXPIRED_IN_ONE_TURN", 4)
     with Node("logger", listen="127.0.0.1:0", discovery=False) as node:
         readings = node.table("readings", Reading)
         readings.update({f"{id:02}": Reading(id) for id in range(12)})

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from gossamer import Client, ControlSocket, InvalidValue, Node, RecordChange
+from gossamer.mesh.control import requests
 from gossamer.sim import World, converged
-from mesh.control import requests
 from tests.crdt.test_table_trash import Issue, edit, issue
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.state.test_large_tables import CONFIG, SEEDS, Sale, require_queries, some_sales, state_of

@@ -1,6 +1,6 @@
 """Anti-entropy serves only those of a node's own writes that are on its disk."""
 
-from sim import World
+from gossamer.sim import World
 
 
 def test_a_repair_omits_own_writes_that_are_not_on_disk() -> None:

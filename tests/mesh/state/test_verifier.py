@@ -5,10 +5,10 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.state_config import StateConfig
-from mesh.state.intake.verifier import LONE_OPERATIONS, Pending, Verifier
-from mesh.transport.frame import GENESIS, SignedFrame, seal
-from mesh.transport.identity import Identity, Mesh
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.intake.verifier import LONE_OPERATIONS, Pending, Verifier
+from gossamer.transport.frame import GENESIS, SignedFrame, seal
+from gossamer.transport.identity import Identity, Mesh
 from tests.fake_env import FakeEnv, FastSuite
 
 MESH = Mesh("test", b"t" * 8, b"i" * 16, None)

@@ -8,21 +8,21 @@ from typing import Any
 
 import pytest
 
-from crdt import Document
-from mesh.base.placement import score
-from mesh.base.state_config import StateConfig
-from mesh.core.config import NodeConfig
-from mesh.core.diagnosis import diagnose
-from mesh.protocol.stack import StackConfig
-from mesh.protocol.swim import SwimConfig
-from mesh.state.base.visitors import visitor_origin
-from mesh.state.replica.model import snapshot as snapshots
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.transport.errors import PeerFault
-from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub, prefixed
-from mesh.transport.identity import Identity, NodeId, Origin
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.crdt import Document
+from gossamer.mesh.base.placement import score
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.protocol.stack import StackConfig
+from gossamer.mesh.protocol.swim import SwimConfig
+from gossamer.mesh.state.base.visitors import visitor_origin
+from gossamer.mesh.state.replica.model import snapshot as snapshots
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub, prefixed
+from gossamer.transport.identity import Identity, NodeId, Origin
 from tests.inside import close_log, decisions_of
 from tests.mesh.state.harness import MESH
 

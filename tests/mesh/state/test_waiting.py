@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from mesh.base.errors import Closed, NotConfirmed, SpaceReadOnly, TransactionSpansAwait
-from mesh.base.wire import encode
-from mesh.protocol.facts import LogForked
-from mesh.state.replica.model.fork_proof import Proof
-from mesh.state.replica.repair import forced_compaction
-from mesh.transport.frame import GENESIS, parse
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.errors import Closed, NotConfirmed, SpaceReadOnly, TransactionSpansAwait
+from gossamer.mesh.base.wire import encode
+from gossamer.mesh.protocol.facts import LogForked
+from gossamer.mesh.state.replica.model.fork_proof import Proof
+from gossamer.mesh.state.replica.repair import forced_compaction
+from gossamer.transport.frame import GENESIS, parse
+from gossamer.transport.tasks import start_later
 from tests import inside
 from tests.mesh.state.harness import Peer, Table, forged, frames_of, slot_of
 

@@ -4,10 +4,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from crdt.core.hlc import HLC_MAX, Hlc
 from gossamer.crdt import Document
-from mesh.protocol.facts import ClockAhead
-from mesh.transport.base import SECOND
+from gossamer.crdt.core.hlc import HLC_MAX, Hlc
+from gossamer.mesh.protocol.facts import ClockAhead
+from gossamer.transport.base import SECOND
 from tests import inside
 from tests.mesh.state.harness import Peer, Table
 

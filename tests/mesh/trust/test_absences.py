@@ -8,12 +8,12 @@ from random import Random
 import pytest
 
 from gossamer import NoQuorum, NotAdmitted
-from mesh.extensions.observe.web.control import Readiness
-from mesh.transport.identity import Identity
-from mesh.trust import gate
-from mesh.trust.statements import Witness, sign
-from mesh.trust.witnesses import chain_of
-from sim import World
+from gossamer.mesh.extensions.observe.web.control import Readiness
+from gossamer.mesh.trust import gate
+from gossamer.mesh.trust.statements import Witness, sign
+from gossamer.mesh.trust.witnesses import chain_of
+from gossamer.sim import World
+from gossamer.transport.identity import Identity
 from tests.mesh.trust.test_admission import LIFE_S, alive, invited, meet, through
 from tests.mesh.trust.test_replicas import SEEDS, findings
 

@@ -9,13 +9,13 @@ from random import Random
 import pytest
 
 from gossamer import CertificateExpiring, Client, InvitationReused, MeshUnreachable, NotAdmitted, PeerRefused
-from mesh.base.messages import Records
-from mesh.protocol import record
-from mesh.transport.identity import Identity
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.gate import Gate
-from mesh.trust.statements import Closure, Withdrawal
-from sim import World
+from gossamer.mesh.base.messages import Records
+from gossamer.mesh.protocol import record
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.gate import Gate
+from gossamer.mesh.trust.statements import Closure, Withdrawal
+from gossamer.sim import World
+from gossamer.transport.identity import Identity
 from tests import inside
 
 LIFE_S, YEAR_S = 32, 365 * 86_400

@@ -7,19 +7,19 @@ from random import Random
 
 import pytest
 
-from mesh.messaging.content.guard import Guard
-from mesh.state.base.rights import OWN_ENTRIES, UNLIMITED, WriteRights
-from mesh.transport.errors import BadCertificate, Expired, HandshakeError, InvitationUsed, Revoked
-from mesh.transport.identity import LOG_BEGINS, Identity, NodeId, Origin
-from mesh.trust import cutoff, privacy
-from mesh.trust import statements as st
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.gate import Gate
-from mesh.trust.invite import Invite
-from mesh.trust.policy import Need, request_need, space_need
-from mesh.trust.principal import Principal
-from mesh.trust.trust import Trust
-from mesh.trust.witnesses import is_witnessed
+from gossamer.mesh.messaging.content.guard import Guard
+from gossamer.mesh.state.base.rights import OWN_ENTRIES, UNLIMITED, WriteRights
+from gossamer.mesh.trust import cutoff, privacy
+from gossamer.mesh.trust import statements as st
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.gate import Gate
+from gossamer.mesh.trust.invite import Invite
+from gossamer.mesh.trust.policy import Need, request_need, space_need
+from gossamer.mesh.trust.principal import Principal
+from gossamer.mesh.trust.trust import Trust
+from gossamer.mesh.trust.witnesses import is_witnessed
+from gossamer.transport.errors import BadCertificate, Expired, HandshakeError, InvitationUsed, Revoked
+from gossamer.transport.identity import LOG_BEGINS, Identity, NodeId, Origin
 from tests.core_node import QuickSuite
 from tests.fake_env import FakeEnv
 

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from gossamer import AccessDenied, NotConfirmed
-from mesh.control.trust_requests import Cut, Statements
-from mesh.core.control_request import NotSo
-from mesh.transport.identity import Origin
-from mesh.trust import cutoff
-from mesh.trust.statements import Grant, Privacy, Withdrawal
-from sim import World
-from sim.extensions.namespaces.scenarios.private import sign
+from gossamer.mesh.control.trust_requests import Cut, Statements
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.trust import cutoff
+from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal
+from gossamer.sim import World
+from gossamer.sim.extensions.namespaces.scenarios.private import sign
+from gossamer.transport.identity import Origin
 
 REPLICAS = {"main": None, "hr/s": None, "orders": 2}
 

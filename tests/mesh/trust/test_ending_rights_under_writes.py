@@ -11,19 +11,19 @@ from typing import Any
 import pytest
 
 from gossamer import AccessDenied, NotConfirmed, WritesUndone
-from mesh.cli.commands.admin import Revoker
-from mesh.control.log_positions import POSITIONS
-from mesh.control.node_requests import Process
-from mesh.control.trust_requests import Cut, Publish
-from mesh.core.control_request import NotSo
-from mesh.state.base.rights import WriteRights
-from mesh.transport.base import ignore
-from mesh.transport.identity import Origin
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.notice import Notice
-from mesh.trust.statements import Closure, Grant, Privacy, Withdrawal, parse
-from mesh.trust.trust import Trust
-from sim import World
+from gossamer.mesh.cli.commands.admin import Revoker
+from gossamer.mesh.control.log_positions import POSITIONS
+from gossamer.mesh.control.node_requests import Process
+from gossamer.mesh.control.trust_requests import Cut, Publish
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.state.base.rights import WriteRights
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.notice import Notice
+from gossamer.mesh.trust.statements import Closure, Grant, Privacy, Withdrawal, parse
+from gossamer.mesh.trust.trust import Trust
+from gossamer.sim import World
+from gossamer.transport.base import ignore
+from gossamer.transport.identity import Origin
 
 SEEDS = [*range(3), *(pytest.param(it, marks=pytest.mark.soak) for it in range(3, 18))]
 

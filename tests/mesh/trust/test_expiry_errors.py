@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from gossamer import NoProvider, NotConfirmed, UnknownMember
-from sim import World
+from gossamer.sim import World
 
 HOLIDAY_S = 10 * 86_400
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from itertools import product
 
-from crdt import Document
-from mesh.state.base.rights import OWN_ENTRIES
-from mesh.transport.base import Lane
-from mesh.transport.frame import seal
-from mesh.transport.identity import LOG_BYTES, Origin
-from sim import World
-from sim.chaos.byzantine import links_of
-from sim.scenarios.rights import invited
+from gossamer.crdt import Document
+from gossamer.mesh.state.base.rights import OWN_ENTRIES
+from gossamer.sim import World
+from gossamer.sim.chaos.byzantine import links_of
+from gossamer.sim.scenarios.rights import invited
+from gossamer.transport.base import Lane
+from gossamer.transport.frame import seal
+from gossamer.transport.identity import LOG_BYTES, Origin
 
 
 def add_to_group(reader, group, members, *, at_once):

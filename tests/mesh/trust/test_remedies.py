@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from gossamer import AccessDenied, MemoryBroker
-from mesh.trust.statements import Grant, Privacy
-from sim import World
-from sim.extensions.namespaces.scenarios.private import grant, sign
-from sim.scenarios.rights import invited, publish
+from gossamer.mesh.trust.statements import Grant, Privacy
+from gossamer.sim import World
+from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign
+from gossamer.sim.scenarios.rights import invited, publish
 
 
 def test_a_route_that_may_not_publish_leaves_the_messages_in_the_broker() -> None:

@@ -8,12 +8,12 @@ from random import Random
 import pytest
 
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
-from mesh.core.diagnosis import _trust
-from mesh.core.replicas import Replicas
-from mesh.extensions.registries.memory import MemoryRegistry
-from mesh.transport.errors import NeedsUpgrade
-from mesh.trust import gate
-from sim import World
+from gossamer.mesh.core.diagnosis import _trust
+from gossamer.mesh.core.replicas import Replicas
+from gossamer.mesh.extensions.registries.memory import MemoryRegistry
+from gossamer.mesh.trust import gate
+from gossamer.sim import World
+from gossamer.transport.errors import NeedsUpgrade
 from tests.mesh.trust.test_admission import alive, events, invited, meet, publish, through
 
 SEEDS = [*range(2), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))]

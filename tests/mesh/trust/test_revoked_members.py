@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 from gossamer import AccessDenied, Agent, ConsensusRefused, NoQuorum, NotAdmitted, TaskContext
-from mesh.control.node_requests import Members
-from mesh.core.diagnosis import diagnose
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.consensus.voter_requests import VotersStatus
-from sim import World
+from gossamer.mesh.control.node_requests import Members
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.consensus.voter_requests import VotersStatus
+from gossamer.sim import World
 
 
 @pytest.fixture

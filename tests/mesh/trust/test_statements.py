@@ -9,13 +9,13 @@ from random import Random
 
 import pytest
 
-from mesh.cli.input.key_files import read_invite, read_key, write_key
-from mesh.control.errors import ControlError
-from mesh.transport.identity import Identity
-from mesh.trust import statements as st
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.invite import Invite
-from mesh.trust.trust import USES_MAX, Trust
+from gossamer.mesh.cli.input.key_files import read_invite, read_key, write_key
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.trust import statements as st
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.invite import Invite
+from gossamer.mesh.trust.trust import USES_MAX, Trust
+from gossamer.transport.identity import Identity
 from tests.core_node import QuickSuite
 from tests.fuzz.trust import ADMIN, HALL, INVITE, ISSUER, MEMBERS, SPARE
 

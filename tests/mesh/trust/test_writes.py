@@ -8,24 +8,24 @@ from random import Random
 
 import pytest
 
-from crdt import Document
-from crdt.engine.dropped import detach
 from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused, WritesUndone
 from gossamer.bench.rights import measure
-from mesh.control.trust_requests import Cut
-from mesh.core.control_request import NotSo
-from mesh.state.base.rights import UNLIMITED, WriteRights
-from mesh.transport.base import ignore
-from mesh.transport.identity import NodeId, Origin
-from mesh.trust import cutoff
-from mesh.trust.statements import Closure, Grant, Privacy, Revocation, Withdrawal, parse
-from mesh.trust.trust import Trust
-from sim import World
-from sim.chaos.byzantine import corrupt
-from sim.convergence import everybody_sees_everybody
-from sim.scenario import find
-from sim.scenarios.retired import TENDING, hear, kept
-from sim.scenarios.rights import agree, grant, invited, publish, withdraw
+from gossamer.crdt import Document
+from gossamer.crdt.engine.dropped import detach
+from gossamer.mesh.control.trust_requests import Cut
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.state.base.rights import UNLIMITED, WriteRights
+from gossamer.mesh.trust import cutoff
+from gossamer.mesh.trust.statements import Closure, Grant, Privacy, Revocation, Withdrawal, parse
+from gossamer.mesh.trust.trust import Trust
+from gossamer.sim import World
+from gossamer.sim.chaos.byzantine import corrupt
+from gossamer.sim.convergence import everybody_sees_everybody
+from gossamer.sim.scenario import find
+from gossamer.sim.scenarios.retired import TENDING, hear, kept
+from gossamer.sim.scenarios.rights import agree, grant, invited, publish, withdraw
+from gossamer.transport.base import ignore
+from gossamer.transport.identity import NodeId, Origin
 from tests.fuzz.trust import ADMIN, HALL, MEMBERS
 from tests.laws import require_same
 from tests.strategies import random_steps, run, wire

@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 from msgspec import Raw
 
 from gossamer import ValueRefused
-from mesh.extensions.brokers import bodies
-from mesh.extensions.consensus.recipes.values import encode_value, pack_value
-from mesh.extensions.tasks.journal import entries, values
-from mesh.messaging.content.body import encode_body
-from mesh.state.store import encode_record
-from mesh.transport.codec import CONTAINERS_MAX, DEPTH_MAX, VALUE_BYTES_MAX, decode_value
+from gossamer.mesh.extensions.brokers import bodies
+from gossamer.mesh.extensions.consensus.recipes.values import encode_value, pack_value
+from gossamer.mesh.extensions.tasks.journal import entries, values
+from gossamer.mesh.messaging.content.body import encode_body
+from gossamer.mesh.state.store import encode_record
+from gossamer.transport.codec import CONTAINERS_MAX, DEPTH_MAX, VALUE_BYTES_MAX, decode_value
 from tests.mesh.values.samples import SAMPLES
 
 GOLDEN = json.loads(Path(__file__).with_name("golden.json").read_text())  # written by 0.3, for each sample that it took

@@ -17,9 +17,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from crdt.typed.converter import forget_converters
-from crdt.typed.custom import REGISTERED
 from gossamer import Agent, BodyInvalid, HandlerFailed, Message, Node, Request, TaskContext, ValueRefused, register_type
+from gossamer.crdt.typed.converter import forget_converters
+from gossamer.crdt.typed.custom import REGISTERED
 from gossamer.sim import World
 from tests.mesh.values.samples import ORDER, SAMPLES, Bill, Order, Row, Size
 

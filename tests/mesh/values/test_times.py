@@ -6,10 +6,10 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from crdt.typed.conversion import Mismatch
-from crdt.typed.packing import pack, unpack
 from gossamer import InvalidValue, Range
 from gossamer.crdt import Document
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.packing import pack, unpack
 
 
 class Moment(datetime):

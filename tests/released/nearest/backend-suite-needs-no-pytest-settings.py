@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SUITE = "mesh.extensions.gateway.backends.suite"
+SUITE = "gossamer.mesh.extensions.gateway.backends.suite"
 
 
 def passes(backend):

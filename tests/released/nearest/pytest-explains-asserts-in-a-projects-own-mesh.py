@@ -7,7 +7,7 @@ from pathlib import Path
 Path("mesh").mkdir()
 Path("mesh/__init__.py").write_text("import pytest\npytest.register_assert_rewrite('mesh.checks')\n")
 Path("mesh/checks.py").write_text("def check(count):\n    assert count + 1 == 3\n")
-Path("mesh/test_faces.py").write_text("""from mesh.checks import check
+Path("mesh/test_faces.py").write_text("""from gossamer.mesh.checks import check
 def test_helper():
     check(6)
 def test_own():

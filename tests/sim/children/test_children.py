@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim import NodeFailed, NotReached, World
-from sim.process import scheduler
+from gossamer.sim.process import scheduler
 from tests import inside
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="children are simulated as on Linux")

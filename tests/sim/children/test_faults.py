@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim import Nemesis, draw_plan, scenario
-from sim.tools.record import Recorder
-from sim.tools.report import data_of
+from gossamer.sim.tools.record import Recorder
+from gossamer.sim.tools.report import data_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="children are simulated as on Linux")
 

@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from mesh import Agent, Fatal, TaskContext
-from sim import survives
+from gossamer import Agent, Fatal, TaskContext
+from gossamer.sim import survives
 
 agent = Agent("press")
 

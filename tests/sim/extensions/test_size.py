@@ -8,10 +8,10 @@ from xml.etree import ElementTree
 
 import pytest
 
+from gossamer import Agent, Node
 from gossamer.bench import size as bench
-from mesh import Agent, Node
-from mesh.core.config import NodeConfig
-from sim.extensions.tasks.scenarios.size import (
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.sim.extensions.tasks.scenarios.size import (
     check_calm,
     check_halves,
     check_mass_failure,
@@ -22,8 +22,8 @@ from sim.extensions.tasks.scenarios.size import (
     settle,
     worker,
 )
-from sim.scenario import find
-from sim.world import World
+from gossamer.sim.scenario import find
+from gossamer.sim.world import World
 from tests.mesh.messaging.test_routes import FEW_LINKS
 
 SPARSE = NodeConfig(stack=FEW_LINKS)

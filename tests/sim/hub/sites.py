@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from mesh import AccessDenied
-from sim.base import shapes
-from sim.base.faults import Firewall, Rule
-from sim.convergence import everybody_sees_everybody
-from sim.node import SimNode
-from sim.world import World
+from gossamer import AccessDenied
+from gossamer.sim.base import shapes
+from gossamer.sim.base.faults import Firewall, Rule
+from gossamer.sim.convergence import everybody_sees_everybody
+from gossamer.sim.node import SimNode
+from gossamer.sim.world import World
 
 BYTES_PER_S = 32_000
 MEET_WITHIN_S = 120.0

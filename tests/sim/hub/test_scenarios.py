@@ -14,16 +14,16 @@ from typing import Any
 
 import pytest
 
-from mesh import MeshError
-from sim.checkers.wiretap import Wiretap
-from sim.convergence import converged
-from sim.extensions.blobs.scenarios.blobs import BlobWorkload, ExpectedBlob
-from sim.extensions.folders.scenarios.folders import FolderWorkload
-from sim.extensions.namespaces.scenarios.private import Office
-from sim.extensions.tasks.scenarios.tasks import STEPS, begin, check_sum, worker
-from sim.node import SimNode
-from sim.scenarios import letters, partial_spaces, storage
-from sim.world import World
+from gossamer import MeshError
+from gossamer.sim.checkers.wiretap import Wiretap
+from gossamer.sim.convergence import converged
+from gossamer.sim.extensions.blobs.scenarios.blobs import BlobWorkload, ExpectedBlob
+from gossamer.sim.extensions.folders.scenarios.folders import FolderWorkload
+from gossamer.sim.extensions.namespaces.scenarios.private import Office
+from gossamer.sim.extensions.tasks.scenarios.tasks import STEPS, begin, check_sum, worker
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenarios import letters, partial_spaces, storage
+from gossamer.sim.world import World
 from tests.mesh.extensions.blobs.disks import holders
 from tests.sim.hub.sites import Sites
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from gossamer import NodeConfig, SpaceNotReady, StateConfig
-from sim import SimNode, World
+from gossamer.sim import SimNode, World
 from tests.mesh.state.test_absent_members import log_bytes
 from tests.sim.hub.sites import Sites
 

@@ -9,14 +9,14 @@ from random import Random
 
 import pytest
 
-from mesh import NodeConfig, StateConfig
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.pull import pull
-from mesh.extensions.folders.push import Push
-from mesh.extensions.folders.source import scan
-from sim.extensions.folders.scenarios.folders import read_files, write_files
-from sim.scenarios.storage import Scan
-from sim.world import World
+from gossamer import NodeConfig, StateConfig
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.pull import pull
+from gossamer.mesh.extensions.folders.push import Push
+from gossamer.mesh.extensions.folders.source import scan
+from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer.sim.scenarios.storage import Scan
+from gossamer.sim.world import World
 from tests.mesh.extensions.folders.support import last, pull_events, push_events
 from tests.sim.hub.sites import BYTES_PER_S, Sites
 

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from mesh.core.runtime import Runtime
-from mesh.protocol.facts import StateDamaged
-from mesh.state import space
-from mesh.state.base import records
-from mesh.state.members.quorum import Quorum
-from mesh.state.replica.logs import backup, rejected_writes
-from mesh.state.replica.model.actions import Write
-from mesh.transport.frame import parse
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.protocol.facts import StateDamaged
+from gossamer.mesh.state import space
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.replica.logs import backup, rejected_writes
+from gossamer.mesh.state.replica.model.actions import Write
+from gossamer.transport.frame import parse
 from tests.sim.mutants.mutant import mutant
 
 

@@ -7,22 +7,22 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
-from mesh.base.messages import Graft, Want
-from mesh.base.wire import KindUnknown
-from mesh.core import runtime
-from mesh.core.runtime import Runtime
-from mesh.core.serving import Serving
-from mesh.protocol import effects as do
-from mesh.protocol.antientropy import AntiEntropy
-from mesh.protocol.logs import Logs
-from mesh.protocol.plumtree import Announcements, Plumtree
-from mesh.protocol.roster import Roster
-from mesh.protocol.stack import Stack
-from mesh.protocol.swim import Swim
-from mesh.transport.base import SECOND
-from mesh.transport.dialing.dialer import Dialer
-from mesh.transport.errors import PeerFault
-from mesh.transport.lanes import Lanes
+from gossamer.mesh.base.messages import Graft, Want
+from gossamer.mesh.base.wire import KindUnknown
+from gossamer.mesh.core import runtime
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.core.serving import Serving
+from gossamer.mesh.protocol import effects as do
+from gossamer.mesh.protocol.antientropy import AntiEntropy
+from gossamer.mesh.protocol.logs import Logs
+from gossamer.mesh.protocol.plumtree import Announcements, Plumtree
+from gossamer.mesh.protocol.roster import Roster
+from gossamer.mesh.protocol.stack import Stack
+from gossamer.mesh.protocol.swim import Swim
+from gossamer.transport.base import SECOND
+from gossamer.transport.dialing.dialer import Dialer
+from gossamer.transport.errors import PeerFault
+from gossamer.transport.lanes import Lanes
 from tests.sim.mutants.mutant import mutant
 
 

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from crdt.document import Document
-from mesh.protocol import effects as do
-from mesh.protocol.generations import Generations
-from mesh.state.members.quorum import Quorum
-from mesh.state.members.reports import Reports
-from mesh.state.replica import replica
-from mesh.state.replica.logs import own_log
-from mesh.state.replica.model import replay
-from mesh.state.replica.model import snapshot as snapshot_module
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.replica import Comparison, Replica
-from mesh.state.replica.writing.writer import LogWriter
+from gossamer.crdt.document import Document
+from gossamer.mesh.protocol import effects as do
+from gossamer.mesh.protocol.generations import Generations
+from gossamer.mesh.state.members.quorum import Quorum
+from gossamer.mesh.state.members.reports import Reports
+from gossamer.mesh.state.replica import replica
+from gossamer.mesh.state.replica.logs import own_log
+from gossamer.mesh.state.replica.model import replay
+from gossamer.mesh.state.replica.model import snapshot as snapshot_module
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.replica import Comparison, Replica
+from gossamer.mesh.state.replica.writing.writer import LogWriter
 from tests.sim.mutants.mutant import mutant
 
 

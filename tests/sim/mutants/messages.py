@@ -6,16 +6,16 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from mesh.messaging.calls.answers import AnswerStore
-from mesh.messaging.calls.handlers import Handlers
-from mesh.messaging.calls.idempotency import IdempotencyTable
-from mesh.messaging.durable.dead_letters import DeadLetterQueue
-from mesh.messaging.durable.inbox import Inbox
-from mesh.messaging.durable.outbox import Outbox
-from mesh.messaging.routing.outgoing import Outgoing
-from mesh.state.disk.other_records import Batch
-from mesh.transport.base import MILLISECOND, Lane
-from mesh.transport.identity import NodeId
+from gossamer.mesh.messaging.calls.answers import AnswerStore
+from gossamer.mesh.messaging.calls.handlers import Handlers
+from gossamer.mesh.messaging.calls.idempotency import IdempotencyTable
+from gossamer.mesh.messaging.durable.dead_letters import DeadLetterQueue
+from gossamer.mesh.messaging.durable.inbox import Inbox
+from gossamer.mesh.messaging.durable.outbox import Outbox
+from gossamer.mesh.messaging.routing.outgoing import Outgoing
+from gossamer.mesh.state.disk.other_records import Batch
+from gossamer.transport.base import MILLISECOND, Lane
+from gossamer.transport.identity import NodeId
 from tests.sim.mutants.mutant import mutant
 
 # -- durable -----------------------------------------------------------------------------------------------------------

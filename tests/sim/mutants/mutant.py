@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from sim.outcome import Outcome
-from sim.scenario import find
+from gossamer.sim.outcome import Outcome
+from gossamer.sim.scenario import find
 
 Breakage = Callable[[], Iterator[None]]
 

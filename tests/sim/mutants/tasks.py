@@ -15,18 +15,18 @@ from itertools import islice
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
-from mesh.core.context_members import ContextMembers
-from mesh.core.extension import Context
-from mesh.extensions.records import writer
-from mesh.extensions.records.members import Members
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.repair import Repair
-from mesh.extensions.records.store import RecordStore
-from mesh.extensions.tasks.engine import Engine
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.journal import reducer, values
-from mesh.extensions.tasks.journal.entries import StepFailed, TimedOut
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.core.context_members import ContextMembers
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records import writer
+from gossamer.mesh.extensions.records.members import Members
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.repair import Repair
+from gossamer.mesh.extensions.records.store import RecordStore
+from gossamer.mesh.extensions.tasks.engine import Engine
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.journal import reducer, values
+from gossamer.mesh.extensions.tasks.journal.entries import StepFailed, TimedOut
+from gossamer.mesh.extensions.tasks.journal.status import Status
 from tests.mesh.extensions.tasks.promises.generator import case_of
 from tests.mesh.extensions.tasks.promises.laws import violations
 from tests.mesh.extensions.tasks.promises.simulation import simulate

@@ -8,18 +8,18 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from mesh.base.messages import Evidence, Had, Relayed
-from mesh.base.wire import decode, encode
-from mesh.core.runtime import Runtime
-from mesh.messaging.calls.stream_reader import StreamReaders
-from mesh.messaging.calls.stream_sender import StreamSenders
-from mesh.messaging.routing.relay import Relay
-from mesh.messaging.topics.readers import TopicReaders
-from mesh.messaging.topics.topic import Topics
-from mesh.messaging.topics.topicforks import TopicForks
-from mesh.messaging.topics.topiclog import TopicLog
-from mesh.transport.base import MILLISECOND, Lane
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Evidence, Had, Relayed
+from gossamer.mesh.base.wire import decode, encode
+from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.messaging.calls.stream_reader import StreamReaders
+from gossamer.mesh.messaging.calls.stream_sender import StreamSenders
+from gossamer.mesh.messaging.routing.relay import Relay
+from gossamer.mesh.messaging.topics.readers import TopicReaders
+from gossamer.mesh.messaging.topics.topic import Topics
+from gossamer.mesh.messaging.topics.topicforks import TopicForks
+from gossamer.mesh.messaging.topics.topiclog import TopicLog
+from gossamer.transport.base import MILLISECOND, Lane
+from gossamer.transport.identity import NodeId
 from tests.sim.mutants.mutant import mutant
 
 # -- streams -----------------------------------------------------------------------------------------------------------
@@ -30,7 +30,7 @@ def credit_of_streams_leaks() -> Iterator[None]:
     """A reader never gives credit for what it read."""
     with (
         patch.object(StreamReaders, "_taken", lambda self, number, reader, size: None),
-        patch("mesh.messaging.calls.stream_reader.WINDOW_BYTES", 4_000),
+        patch("gossamer.mesh.messaging.calls.stream_reader.WINDOW_BYTES", 4_000),
     ):
         yield
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from mesh.state.intake import verifier
-from mesh.state.intake.authorization import Authorization
-from mesh.state.replica.logs import forks
-from mesh.state.replica.replica import Replica
+from gossamer.mesh.state.intake import verifier
+from gossamer.mesh.state.intake.authorization import Authorization
+from gossamer.mesh.state.replica.logs import forks
+from gossamer.mesh.state.replica.replica import Replica
 from tests.sim.mutants.mutant import mutant
 
 

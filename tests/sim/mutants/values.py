@@ -7,16 +7,16 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from crdt import UnknownOperation
-from crdt.core import causal
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.document import Document
-from crdt.types import add_wins_set
-from crdt.types.bounded import Bounded, BoundedStore
-from crdt.types.counter import CounterStore
-from crdt.types.counter_rows import Row
-from crdt.types.register import RegisterStore, Write
-from mesh.state.replica import replica
+from gossamer.crdt import UnknownOperation
+from gossamer.crdt.core import causal
+from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.document import Document
+from gossamer.crdt.types import add_wins_set
+from gossamer.crdt.types.bounded import Bounded, BoundedStore
+from gossamer.crdt.types.counter import CounterStore
+from gossamer.crdt.types.counter_rows import Row
+from gossamer.crdt.types.register import RegisterStore, Write
+from gossamer.mesh.state.replica import replica
 from tests.sim.mutants.mutant import mutant
 
 

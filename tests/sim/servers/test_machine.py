@@ -95,7 +95,7 @@ def test_without_a_compiler_the_run_warns():
 @pytest.mark.parametrize(("server", "package"), [(Postgres, "postgresql"), (Redis, "redis-server")])
 def test_a_missing_server_or_another_system_is_refused_at_once(server, package, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr("sim.servers.postgres.DEBIAN_FOLDER", tmp_path)
+    monkeypatch.setattr("gossamer.sim.servers.postgres.DEBIAN_FOLDER", tmp_path)
     with World() as world:
         with pytest.raises(SimError, match=f"apt install {package}"):
             world.host("db", server())
@@ -122,7 +122,7 @@ def test_an_endless_query_fails_the_run(monkeypatch):
     with pytest.raises(NodeFailed, match="endless query"), World() as world:
         world.host("db", Postgres())
         db = world.run(asyncpg.connect(DSN))
-        monkeypatch.setattr("sim.servers.lockstep.STEP_WITHIN_S", 0.5)
+        monkeypatch.setattr("gossamer.sim.servers.lockstep.STEP_WITHIN_S", 0.5)
         world.run(db.execute(ENDLESS))
 
 

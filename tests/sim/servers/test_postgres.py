@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim import NodeFailed, Postgres, World
-from sim.servers.lockstep import Lockstep
+from gossamer.sim.servers.lockstep import Lockstep
 from tests.sim.servers.support import DSN, require_servers
 
 require_servers()

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer.sim import Postgres, Redis, scenario
-from sim.servers import pgwire
-from sim.tools.taps.statements import PostgresDialogue, RedisDialogue
+from gossamer.sim.servers import pgwire
+from gossamer.sim.tools.taps.statements import PostgresDialogue, RedisDialogue
 from tests.sim.servers.support import DSN, require_servers
 from tests.sim.test_report_of_app import recorded, rows
 

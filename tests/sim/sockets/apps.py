@@ -12,7 +12,7 @@ import uvicorn
 import websockets
 from aiohttp import web
 
-from sim import World
+from gossamer.sim import World
 
 BODY = bytes(range(256)) * 1500  # more than a window
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from sim import World
+from gossamer.sim import World
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulator has the errors of Linux")

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from sim import NotSimulated, World
+from gossamer.sim import NotSimulated, World
 from tests.sim.sockets.apps import forever
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the oracle is Linux")

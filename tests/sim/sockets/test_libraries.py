@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from sim import World
+from gossamer.sim import World
 from tests.sim.sockets import apps
 
 

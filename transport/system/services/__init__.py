@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from .base import Installer
-from .launchd import Launchd
-from .systemd import Systemd
-from .windows import WindowsLogin
+from gossamer.transport.system.services.base import Installer
+from gossamer.transport.system.services.launchd import Launchd
+from gossamer.transport.system.services.systemd import Systemd
+from gossamer.transport.system.services.windows import WindowsLogin
 
 
 def installer(folder: Path) -> Installer:

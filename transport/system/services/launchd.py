@@ -10,7 +10,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from .base import HEADER, STOP_S, Service, ServiceFailed, call, retry, user_id, wait_until_ready
+from gossamer.transport.system.services.base import (
+    HEADER,
+    STOP_S,
+    Service,
+    ServiceFailed,
+    call,
+    retry,
+    user_id,
+    wait_until_ready,
+)
 
 LABEL = "gossamer"
 UNLOAD_S = 10.0  # guess: `bootout` can return before the job is removed

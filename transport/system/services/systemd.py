@@ -12,7 +12,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from .base import HEADER, RESTART_S, START_S, STOP_S, Service, ServiceFailed, call, retry, user_id
+from gossamer.transport.system.services.base import (
+    HEADER,
+    RESTART_S,
+    START_S,
+    STOP_S,
+    Service,
+    ServiceFailed,
+    call,
+    retry,
+    user_id,
+)
 
 UNIT = "gossamer.service"
 MANAGER_S = 10.0  # guess: logind starts the user's manager in the background when lingering begins

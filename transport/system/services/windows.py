@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from ..processes import DETACHED
-from .base import HEADER, RESTART_S, Service, ServiceFailed, call, wait_until_ready
+from gossamer.transport.system.processes import DETACHED
+from gossamer.transport.system.services.base import HEADER, RESTART_S, Service, ServiceFailed, call, wait_until_ready
 
 RUN_KEY = r"HKCU\Software\Microsoft\Windows\CurrentVersion\Run"
 VALUE = "gossamer"

@@ -12,11 +12,11 @@ from decimal import Decimal
 from itertools import islice, product
 from typing import Any
 
-from mesh.cli.input.spelling import choices, nearest
-from mesh.cli.input.text_files import text_of
-from mesh.cli.output.values import DEPTH_MAX, Number, ValueUnreadable, parse
-from mesh.control.errors import Misused
-from mesh.extensions.agents.cli.schemas import BOOLEANS, Expected, WrongType
+from gossamer.mesh.cli.input.spelling import choices, nearest
+from gossamer.mesh.cli.input.text_files import text_of
+from gossamer.mesh.cli.output.values import DEPTH_MAX, Number, ValueUnreadable, parse
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.agents.cli.schemas import BOOLEANS, Expected, WrongType
 
 NESTING_MAX = 256  # twice what a node takes, and within Python's stack
 WARNINGS_MAX = 3  # about numbers, and about nested fields: a file may have thousands of them

@@ -11,13 +11,13 @@ from typing import Any
 
 import click
 
-from mesh.base.extensions import load, require
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.commands.nodes import FURTHER_SECTIONS, MAIN_SECTION, read_options, up
-from mesh.cli.config.command import MemberCommand, current_configuration
-from mesh.cli.input.options import PathName, client_of, command, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.extensions.agents.cli.files import read_input, value_parameters
+from gossamer.mesh.base.extensions import load, require
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option
+from gossamer.mesh.cli.commands.nodes import FURTHER_SECTIONS, MAIN_SECTION, read_options, up
+from gossamer.mesh.cli.config.command import MemberCommand, current_configuration
+from gossamer.mesh.cli.input.options import PathName, client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.extensions.agents.cli.files import read_input, value_parameters
 
 _namespace_option = click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
 
@@ -58,7 +58,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
     """
     import asyncio
 
-    from mesh.cli.output.logs import show_logs
+    from gossamer.mesh.cli.output.logs import show_logs
 
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if options["pair_code"] is not None and (is_reloaded or pushed_folder is not None or file.suffix == ".toml"):
@@ -92,12 +92,12 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
         _check_node(file, options)
         return 0
     if is_reloaded:
-        from mesh.extensions.agents.cli.reload import SourceSupervisor
+        from gossamer.mesh.extensions.agents.cli.reload import SourceSupervisor
 
         arguments = ["run", *_as_typed(options), "--set=reload=false", "--", *names]
         return asyncio.run(SourceSupervisor(file, arguments, options["grace"]).run())
     if file.suffix == ".toml":
-        from mesh.extensions.agents.cli.crew import run as run_crew
+        from gossamer.mesh.extensions.agents.cli.crew import run as run_crew
 
         grace_s, data, listen = options.pop("grace"), options.pop("data"), options.pop("listen")
         if click.get_current_context().get_parameter_source("grace") is click.core.ParameterSource.DEFAULT:
@@ -115,7 +115,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
 
 def _folder_of_paired_crew(folder: Path | None, given: dict[str, Any]) -> Path:
     """Return the parent of the crew's data directories. Rejects options that would fail each node at each restart."""
-    from mesh.control.paired_mesh import paired_mesh
+    from gossamer.mesh.control.paired_mesh import paired_mesh
 
     if given["secret_file"] or given["invite"] or given["is_open"]:
         raise click.UsageError("--paired cannot be combined with --secret-file, --invite or --open")
@@ -128,8 +128,8 @@ def _folder_of_paired_crew(folder: Path | None, given: dict[str, Any]) -> Path:
 def _check_node(file: Path, given: dict[str, Any]) -> None:
     from dataclasses import replace
 
-    from mesh.cli.process.check import check
-    from mesh.extensions.agents.cli.program import agents_in
+    from gossamer.mesh.cli.process.check import check
+    from gossamer.mesh.extensions.agents.cli.program import agents_in
 
     agents = agents_in(file)
     check(replace(read_options(**given), agents=agents))
@@ -138,26 +138,26 @@ def _check_node(file: Path, given: dict[str, Any]) -> None:
 def _run_node(file: Path, given: dict[str, Any]) -> None:
     from dataclasses import replace
 
-    from mesh.extensions.agents.cli.crew_settings import NodeSettings
-    from mesh.extensions.agents.cli.program import agents_in
+    from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
+    from gossamer.mesh.extensions.agents.cli.program import agents_in
 
     crew = NodeSettings.take()
     is_leaving = crew is not None and given["name"] in crew.leaving
     agents = () if is_leaving else agents_in(file)
     options = replace(read_options(**given), agents=agents)
-    from mesh.cli.process.up import main
+    from gossamer.mesh.cli.process.up import main
 
     if crew is None:
         main(options)
         return
-    from mesh.extensions.agents.cli import crew_hand_over, crew_joining
+    from gossamer.mesh.extensions.agents.cli import crew_hand_over, crew_joining
 
     work = crew_hand_over.run if is_leaving else crew_joining.run
     main(replace(options, name_prefix=crew.full_name("")), partial(work, crew))
 
 
 def _check_crew_invitation(given: str) -> None:
-    from mesh.cli.input.key_files import read_invite
+    from gossamer.mesh.cli.input.key_files import read_invite
 
     is_folder = os.path.isdir(os.path.expanduser(given))  # noqa: PTH111, PTH112 - any text, any length
     if not is_folder and not read_invite(given).is_for_replicas:
@@ -169,9 +169,9 @@ def _check_crew_invitation(given: str) -> None:
 def _as_typed(options: dict[str, Any]) -> list[str]:
     """The options of ``up`` that were given, as words for another process. Those from the environment stay there,
     and the passwords of URLs move there."""
-    from mesh.base.adapter_errors import InvalidUrl
-    from mesh.base.urls.url import without_passwords
-    from mesh.control.errors import Misused
+    from gossamer.mesh.base.adapter_errors import InvalidUrl
+    from gossamer.mesh.base.urls.url import without_passwords
+    from gossamer.mesh.control.errors import Misused
 
     context = click.get_current_context()
     configuration = current_configuration()
@@ -220,7 +220,7 @@ def agents(
 
 def _version_of(agent: dict[str, Any]) -> str:
     """One version if all functions of an agent agree, else that of each. Tasks count only if it has no capability."""
-    from mesh.extensions.agents.records import version_label
+    from gossamer.mesh.extensions.agents.records import version_label
 
     versions = {name: offer["version"] for name, offer in (agent["capabilities"] or agent["tasks"]).items()}
     if len(set(versions.values())) > 1:
@@ -283,8 +283,8 @@ def call(
       gossamer call translate --file text=letter.txt to=fr
       cat arguments.json | gossamer call translate -
     """
-    from mesh.control.errors import ControlError, Refused
-    from mesh.extensions.agents.cli.offers import Offers
+    from gossamer.mesh.control.errors import ControlError, Refused
+    from gossamer.mesh.extensions.agents.cli.offers import Offers
 
     out, given = Output(json=as_json), read_input(words, files)
     wanted: dict[str, Any] = {"capability": capability, "version": version, "namespace": namespace, "agent": agent}
@@ -325,7 +325,7 @@ def _is_chosen(client: Any, data: Path | None) -> bool:
     """Whether ``--data`` has named this very node. A crew's folder, which has no key, stands for any of its nodes."""
     if data is None or client.data is None:
         return False
-    from mesh.transport.keyfile import KEY_FILE
+    from gossamer.transport.keyfile import KEY_FILE
 
     return bool((client.data / KEY_FILE).exists())
 

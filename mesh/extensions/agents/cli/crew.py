@@ -13,24 +13,24 @@ from random import Random
 import click
 import msgspec
 
-from mesh.base.setting_names import variable_of
-from mesh.cli.input.modules import file_of
-from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, Seconds
-from mesh.cli.output.logs import json_streams
-from mesh.cli.output.printer import complain
-from mesh.cli.output.values import show_lines
-from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.control.connection import is_running
-from mesh.control.data_directories import folder_name, state_folder
-from mesh.control.errors import Misused
-from mesh.extensions.agents.cli import crew_data
-from mesh.extensions.agents.cli.crew_file import Crew, Role, node_names, read_crew
-from mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
-from mesh.transport.address import join_address, read_advertised, split_address
-from mesh.transport.backoff import Backoff
-from mesh.transport.system.processes import ChildProcess
-from mesh.transport.system.service_manager import child_environment, send_reload_signal
+from gossamer.mesh.base.setting_names import variable_of
+from gossamer.mesh.cli.input.modules import file_of
+from gossamer.mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, Seconds
+from gossamer.mesh.cli.output.logs import json_streams
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.output.values import show_lines
+from gossamer.mesh.cli.process.service import report_ready, report_stopping
+from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.data_directories import folder_name, state_folder
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.agents.cli import crew_data
+from gossamer.mesh.extensions.agents.cli.crew_file import Crew, Role, node_names, read_crew
+from gossamer.mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
+from gossamer.transport.address import join_address, read_advertised, split_address
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.system.processes import ChildProcess
+from gossamer.transport.system.service_manager import child_environment, send_reload_signal
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -192,7 +192,18 @@ def members_of(
             shared = [option for option in options if is_first or not option.startswith(("--web", "--yjs"))]
             if not is_first:  # also if the file or the environment has them
                 shared += [f"--set={server}=" for server in ("web", "yjs") if variable_of(server) not in role.env]
-            command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, *listening[node], "--", node]
+            command = [
+                sys.executable,
+                "-u",
+                "-m",
+                "gossamer.mesh.cli",
+                *verb,
+                *shared,
+                *own,
+                *listening[node],
+                "--",
+                node,
+            ]
             color = COLORS[at % len(COLORS)]
             yield Member(node, once if node in former else role, command, environment, color, own_grace_s)
 

@@ -8,13 +8,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from mesh.cli.output.printer import complain
-from mesh.control.connection import is_running
-from mesh.control.data_directories import SOCKET, folder_name
-from mesh.transport.keyfile import KEY_FILE
-from mesh.transport.system.files import remove
-from mesh.transport.system.paths import make_link
-from mesh.transport.system.private_files import make_private_folder
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.data_directories import SOCKET, folder_name
+from gossamer.transport.keyfile import KEY_FILE
+from gossamer.transport.system.files import remove
+from gossamer.transport.system.paths import make_link
+from gossamer.transport.system.private_files import make_private_folder
 
 HANDED_OVER = "handed-over"  # a file in a data directory: the crew has all its tasks, blobs and shared state
 

@@ -9,12 +9,12 @@ from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 from msgspec import Meta
 
-from mesh.cli.input.modules import file_of
-from mesh.cli.input.spelling import choices
-from mesh.cli.input.text_files import text_of
-from mesh.cli.output.printer import complain
-from mesh.control.errors import Misused
-from mesh.extensions.agents.records import check_word
+from gossamer.mesh.cli.input.modules import file_of
+from gossamer.mesh.cli.input.spelling import choices
+from gossamer.mesh.cli.input.text_files import text_of
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.agents.records import check_word
 
 S = TypeVar("S", bound=msgspec.Struct)
 

@@ -7,20 +7,20 @@ import gc
 import logging
 from dataclasses import replace
 
-from mesh import Node
-from mesh.base.errors import NotConfirmed, WritesUndone
-from mesh.base.escaping import escape
-from mesh.base.waits import wait_until
-from mesh.cli.output.printer import EventLines
-from mesh.cli.process.stopping import handle_signals
-from mesh.cli.process.up import start_node, stop_node, surface
-from mesh.cli.process.up_options import UpOptions
-from mesh.control.errors import ControlError
-from mesh.core.extension import Context
-from mesh.extensions.agents.cli.crew_data import HANDED_OVER
-from mesh.extensions.agents.cli.crew_joining import addresses_of
-from mesh.extensions.agents.cli.crew_settings import NodeSettings
-from mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.base.errors import NotConfirmed, WritesUndone
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.cli.output.printer import EventLines
+from gossamer.mesh.cli.process.stopping import handle_signals
+from gossamer.mesh.cli.process.up import start_node, stop_node, surface
+from gossamer.mesh.cli.process.up_options import UpOptions
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.cli.crew_data import HANDED_OVER
+from gossamer.mesh.extensions.agents.cli.crew_joining import addresses_of
+from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.node import Node
 
 CREW_S = 600.0  # timeout for the crew's first node, whose program may load a large model
 MEMBERS_S = 60.0  # timeout for each further stage

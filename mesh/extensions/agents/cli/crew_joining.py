@@ -8,18 +8,18 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from mesh import Node
-from mesh.base.waits import retry
-from mesh.cli.output.printer import EventLines, complain
-from mesh.cli.process import up
-from mesh.cli.process.plugin import Plugin
-from mesh.cli.process.up_options import UpOptions
-from mesh.control.connection import Client
-from mesh.control.data_directories import folder_name
-from mesh.control.errors import ControlError
-from mesh.extensions.agents.cli.crew_settings import NodeSettings
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.transport.system.files import folder_lock
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.cli.output.printer import EventLines, complain
+from gossamer.mesh.cli.process import up
+from gossamer.mesh.cli.process.plugin import Plugin
+from gossamer.mesh.cli.process.up_options import UpOptions
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.data_directories import folder_name
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.node import Node
+from gossamer.transport.system.files import folder_lock
 
 JOINED_MAX = 3  # nodes to join; they introduce the other members
 STATUS_S = 5.0  # timeout for the status of a busy node

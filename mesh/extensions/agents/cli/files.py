@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from mesh.cli.output.printer import complain
-from mesh.control.errors import Misused
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import Misused
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.cli.arguments import Input
+    from gossamer.mesh.extensions.agents.cli.arguments import Input
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -34,7 +34,7 @@ def value_parameters(function: F) -> F:
 
 def read_input(words: Sequence[str], files: Sequence[str]) -> Input:
     """Read what ``value_parameters`` received. Raises ``Misused``, also for a VALUE that is broken JSON."""
-    from mesh.extensions.agents.cli.arguments import Document, Input, Pair
+    from gossamer.mesh.extensions.agents.cli.arguments import Document, Input, Pair
 
     if words and words[0] == STDIN:
         if _is_input_redirected():

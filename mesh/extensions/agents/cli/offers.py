@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Literal, TypeAlias
 
-from mesh.cli.input.spelling import choices, nearest
-from mesh.extensions.agents.cli.schemas import Expected
+from gossamer.mesh.cli.input.spelling import choices, nearest
+from gossamer.mesh.extensions.agents.cli.schemas import Expected
 
 Kind: TypeAlias = Literal["tasks", "capabilities"]
 

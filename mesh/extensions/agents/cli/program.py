@@ -6,17 +6,17 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from mesh.cli.input.modules import load_module
-from mesh.control.errors import ControlError
-from mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, AgentSettings
+from gossamer.mesh.cli.input.modules import load_module
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, AgentSettings
 
 if TYPE_CHECKING:
-    from mesh import Agent
+    from gossamer.mesh.extensions.agents.agent import Agent
 
 
 def agents_in(target: Path, folder: Path | None = None) -> tuple[Agent, ...]:
     """Run a file or module as ``load_module`` does, and return the agents that it has, in order."""
-    from mesh import Agent
+    from gossamer.mesh.extensions.agents.agent import Agent
 
     remedy = "give a Python file (shop/worker.py) or a module (shop.worker) that defines an Agent"
     module = load_module(target, remedy, folder)

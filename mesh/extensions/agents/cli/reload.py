@@ -13,14 +13,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from mesh.cli.input.modules import file_of, import_root
-from mesh.cli.output.printer import complain
-from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.transport.system.paths import relative
-from mesh.transport.system.processes import ChildProcess
-from mesh.transport.system.service_manager import child_environment, send_reload_signal
-from mesh.transport.tasks import start_later
+from gossamer.mesh.cli.input.modules import file_of, import_root
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.process.service import report_ready, report_stopping
+from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
+from gossamer.transport.system.paths import relative
+from gossamer.transport.system.processes import ChildProcess
+from gossamer.transport.system.service_manager import child_environment, send_reload_signal
+from gossamer.transport.tasks import start_later
 
 POLL_S = 0.3
 ENTRIES_MAX = 20_000  # files and folders that are looked at in each round, which takes about 50 ms
@@ -84,7 +84,7 @@ class Supervisor:
     """Runs ``gossamer`` with ``arguments`` in one child process after another. A subclass decides when."""
 
     def __init__(self, arguments: Sequence[str], grace_s: float) -> None:
-        self._arguments = ("-m", "mesh.cli", *arguments)
+        self._arguments = ("-m", "gossamer.mesh.cli", *arguments)
         self._stop_timeout_s = stop_timeout_s(grace_s)
         self._child: ChildProcess | None = None
         self._is_ready = False

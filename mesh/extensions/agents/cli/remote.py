@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.cli.input.own_client import Remote
-from mesh.client import Client
+from gossamer.mesh.cli.input.own_client import Remote
+from gossamer.mesh.client import Client
 
 
 async def _call(client: Client, fields: dict[str, Any]) -> Any:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from crdt.typed.schema_reader import (
+from gossamer.crdt.typed.schema_reader import (
     PARAMETERS,
     Schema,
     choices_of,
@@ -19,9 +19,9 @@ from crdt.typed.schema_reader import (
     kinds_of,
     options_of,
 )
-from mesh.cli.input.spelling import choices
-from mesh.cli.output.values import parse, to_json
-from mesh.extensions.agents.cli.formats import FORMATS, in_format
+from gossamer.mesh.cli.input.spelling import choices
+from gossamer.mesh.cli.output.values import parse, to_json
+from gossamer.mesh.extensions.agents.cli.formats import FORMATS, in_format
 
 BOOLEANS = {
     **dict.fromkeys(("true", "yes", "y", "on", "1"), True),

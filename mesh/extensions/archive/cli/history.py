@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.cli.process.plugin import Plugin
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
 
 TERMINAL_ROWS, TERMINAL_ID_CHARS = 50, 10  # as in ``task list``
 CELL_CHARS_MAX = 100
@@ -56,10 +56,10 @@ def history(
 
     With an ID, or its beginning, show that task with its result and events. Exit 1 if it is not there.
     """
-    from mesh.cli.input.times import read_since
-    from mesh.extensions.archive.history import STATES, checked_query
-    from mesh.extensions.archive.interface import valid_time
-    from mesh.extensions.tasks.cli.task_list import read_state
+    from gossamer.mesh.cli.input.times import read_since
+    from gossamer.mesh.extensions.archive.history import STATES, checked_query
+    from gossamer.mesh.extensions.archive.interface import valid_time
+    from gossamer.mesh.extensions.tasks.cli.task_list import read_state
 
     if mirror is not None and (calls or name is not None):
         raise click.UsageError("--mirror cannot be combined with --calls or --name")
@@ -108,7 +108,7 @@ def history(
 
 def _absence(ask: Ask, kind: str, space: str | None, *, is_database: bool) -> tuple[str, str] | None:
     """Why a list is empty, and the remedy, unless the filters are the cause."""
-    from mesh.cli.input.spelling import choices
+    from gossamer.mesh.cli.input.spelling import choices
 
     def has_rows(kind: str, name: str | None = None) -> bool:
         return bool(ask(kind=kind, name=name, limit=1)["rows"])
@@ -127,8 +127,8 @@ def _absence(ask: Ask, kind: str, space: str | None, *, is_database: bool) -> tu
 @contextmanager
 def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterator[Ask]:
     """What answers the request "history": a node, or the database itself."""
-    from mesh.control.connection import TASK_WAIT_S
-    from mesh.control.errors import ControlError
+    from gossamer.mesh.control.connection import TASK_WAIT_S
+    from gossamer.mesh.control.errors import ControlError
 
     if archive is None:
         with client_of(data, mesh) as client:
@@ -137,11 +137,11 @@ def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterato
     import asyncio
     from urllib.parse import quote
 
-    from mesh.base.adapter_errors import AdapterError, InvalidUrl
-    from mesh.extensions.archive.control import as_answer
-    from mesh.extensions.archive.drivers import DRIVERS
-    from mesh.extensions.archive.history import checked_query
-    from mesh.extensions.archive.reader import read_archive
+    from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
+    from gossamer.mesh.extensions.archive.control import as_answer
+    from gossamer.mesh.extensions.archive.drivers import DRIVERS
+    from gossamer.mesh.extensions.archive.history import checked_query
+    from gossamer.mesh.extensions.archive.reader import read_archive
 
     ctx = click.get_current_context()
     if ctx.meta.get("gossamer.join") or ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
@@ -160,7 +160,7 @@ def _read(
     ask: Ask, filters: dict[str, Any], limit: int | None, silent: dict[str, None]
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """The rows, and the last answer. Members that did not answer are added to ``silent``."""
-    from mesh.extensions.archive.control import ROWS_MAX
+    from gossamer.mesh.extensions.archive.control import ROWS_MAX
 
     rows, before = list[dict[str, Any]](), None
     while True:
@@ -172,7 +172,7 @@ def _read(
 
 
 def _print_task(out: Output, task: dict[str, Any]) -> None:
-    from mesh.cli.output.values import show, show_lines, to_json
+    from gossamer.mesh.cli.output.values import show, show_lines, to_json
 
     cells = _cells(task)
     lines = {name: show(task[name]) for name in ("id", "name", "namespace", "state", "node", "parent") if task[name]}
@@ -191,8 +191,8 @@ def _print_task(out: Output, task: dict[str, Any]) -> None:
 
 def _cells(row: dict[str, Any]) -> dict[str, Any]:
     """A row of a table. Its time is local: short on a terminal, and one word for programs."""
-    from mesh.cli.output.values import to_json
-    from mesh.extensions.tasks.cli.task_details import duration
+    from gossamer.mesh.cli.output.values import to_json
+    from gossamer.mesh.extensions.tasks.cli.task_details import duration
 
     is_terminal = sys.stdout.isatty()
     try:

@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import PathName, add_join_options, client_of, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.cli.process.plugin import Plugin
-from mesh.control.errors import ControlError, Misused, NoNode, Refused
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import PathName, add_join_options, client_of, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.process.plugin import Plugin
+from gossamer.mesh.control.errors import ControlError, Misused, NoNode, Refused
 
 if TYPE_CHECKING:
-    from mesh.cli.process.up_options import UpOptions
-    from mesh.extensions.audit.chain import AuditEntry, Head
+    from gossamer.mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.extensions.audit.chain import AuditEntry, Head
 
 LINE_CHARS_MAX = 1 << 16  # far above any entry
 PROBLEMS_MAX = 100
@@ -47,8 +47,8 @@ def _from_file(file: Path) -> Iterator[str]:
 
 
 def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
-    from mesh.control.data_directories import stopped_directory
-    from mesh.transport.address import read_join
+    from gossamer.mesh.control.data_directories import stopped_directory
+    from gossamer.transport.address import read_join
 
     with suppress(ValueError):  # ``client_of`` reports it
         addresses, registries = read_join(click.get_current_context().meta.get("gossamer.join") or ())
@@ -64,10 +64,10 @@ def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
 
 
 def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
-    from mesh.core.local_disk import open_directory
-    from mesh.extensions.audit import log
-    from mesh.extensions.audit.chain import encode
-    from mesh.transport.base import StorageFault, StorageInUse
+    from gossamer.mesh.core.local_disk import open_directory
+    from gossamer.mesh.extensions.audit import log
+    from gossamer.mesh.extensions.audit.chain import encode
+    from gossamer.transport.base import StorageFault, StorageInUse
 
     try:
         if (storage := open_directory(data)) is None:
@@ -91,7 +91,7 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
     """The head of a log, and the lines of its entries."""
     import msgspec
 
-    from mesh.extensions.audit.chain import Head
+    from gossamer.mesh.extensions.audit.chain import Head
 
     lines: Iterator[str | bytes] = _from_node(data, mesh) if file is None else _from_file(file)
     first = next(lines, "")
@@ -118,9 +118,9 @@ def _until_refused(lines: Iterator[str | bytes], reasons: list[str]) -> Iterator
 @node_options
 def show(file: Path | None, event: str, since: str | None, limit: int, as_json: bool, **node: Any) -> None:
     """List the latest entries of the node's log, or of the export FILE. This does not verify them."""
-    from mesh.cli.input.spelling import choices
-    from mesh.cli.input.times import read_since
-    from mesh.extensions.audit.chain import AuditEntry, read_entry
+    from gossamer.mesh.cli.input.spelling import choices
+    from gossamer.mesh.cli.input.times import read_since
+    from gossamer.mesh.extensions.audit.chain import AuditEntry, read_entry
 
     since_ms = 0 if since is None else read_since(since)
     latest = deque[AuditEntry](maxlen=limit)
@@ -171,8 +171,8 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     The log is also compared with the heads that other members hold of it, if a node is running. Restores are
     listed, since they shorten it.
     """
-    from mesh.extensions.audit.chain import problems, read_entry
-    from mesh.transport.identity import ED25519
+    from gossamer.mesh.extensions.audit.chain import problems, read_entry
+    from gossamer.transport.identity import ED25519
 
     before = None if file else _witnessed(None, **node)  # first, since the log of a running node may grow meanwhile
     head, lines = _open(file, **node)
@@ -219,7 +219,7 @@ def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[lis
     """The heads that members hold, and the silent members. None if no running node can collect them."""
     import msgspec
 
-    from mesh.extensions.audit.chain import Head
+    from gossamer.mesh.extensions.audit.chain import Head
 
     try:
         with client_of(data, mesh, is_any=of is not None) as client:

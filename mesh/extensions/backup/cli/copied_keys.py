@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from mesh.cli.output.printer import complain
-from mesh.control.errors import ControlError
-from mesh.extensions.backup.rights import OTHERS
-from mesh.transport.identity import NodeId
-from mesh.trust.trust import Trust
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.backup.rights import OTHERS
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 RENEW = (
     "renew each key: invite the name again, restart the node with that invitation and a new data directory, "

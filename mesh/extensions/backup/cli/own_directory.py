@@ -6,16 +6,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from mesh.base.errors import BackupError, MeshError, StorageFault
-from mesh.cli.output.printer import complain
-from mesh.cli.process.up_options import UpOptions, candidates
-from mesh.control.errors import ControlError
-from mesh.core.directory_copy import is_data_directory
-from mesh.core.directory_restore import require_empty, restoring
-from mesh.core.stopped_node import stored_mesh
-from mesh.extensions.backup.file import BackupMember, BackupReader, explained, read_backup
-from mesh.extensions.backup.local import choose_member, unpack
-from mesh.trust.invite import Invite
+from gossamer.mesh.base.errors import BackupError, MeshError, StorageFault
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.process.up_options import UpOptions, candidates
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.core.directory_copy import is_data_directory
+from gossamer.mesh.core.directory_restore import require_empty, restoring
+from gossamer.mesh.core.stopped_node import stored_mesh
+from gossamer.mesh.extensions.backup.file import BackupMember, BackupReader, explained, read_backup
+from gossamer.mesh.extensions.backup.local import choose_member, unpack
+from gossamer.mesh.trust.invite import Invite
 
 HELD_TASKS = "never start the original again. To see the tasks that wait for you: gossamer task list --held"
 

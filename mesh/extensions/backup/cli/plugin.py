@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.input.options import PathName, ServerOption
-from mesh.cli.process.plugin import Plugin
-from mesh.control.errors import Misused
+from gossamer.mesh.cli.input.options import PathName, ServerOption
+from gossamer.mesh.cli.process.plugin import Plugin
+from gossamer.mesh.control.errors import Misused
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
 
 
 class RestorePlugin(Plugin):
@@ -58,7 +58,7 @@ class RestorePlugin(Plugin):
 
     def check(self, options: UpOptions, name: str, data: Path) -> None:
         if self._file is not None:
-            from mesh.extensions.backup.cli.own_directory import check_restore
+            from gossamer.mesh.extensions.backup.cli.own_directory import check_restore
 
             check_restore(self._file, self._identity, self._member, options, name, data)
 
@@ -66,8 +66,8 @@ class RestorePlugin(Plugin):
         if self._file is None or data == self._prepared:
             return
         self._prepared = data
-        from mesh.extensions.backup.cli.own_directory import restore_if_empty
-        from mesh.extensions.connections.worker import Worker
+        from gossamer.mesh.extensions.backup.cli.own_directory import restore_if_empty
+        from gossamer.mesh.extensions.connections.worker import Worker
 
         worker = Worker("restore")  # so that /healthz answers meanwhile
         try:

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, is_dry_run
-from mesh.cli.input.options import PathName, client_of, command, node_options
-from mesh.cli.output.printer import Output
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option, is_dry_run
+from gossamer.mesh.cli.input.options import PathName, client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output
 
 if TYPE_CHECKING:
-    from mesh.control.connection import Client
+    from gossamer.mesh.control.connection import Client
 
 PUT_WAIT_S = 86_400.0  # timeout for a file of any size
 DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow
@@ -77,7 +77,7 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
     import shutil
     import tempfile
 
-    from mesh.transport.system.private_files import create_private
+    from gossamer.transport.system.private_files import create_private
 
     with ExitStack() as opened:
         if file == STDIN or _is_stream(file):  # the node needs a file, because it reads the data twice
@@ -94,7 +94,7 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
 
 def _is_stream(file: Path) -> bool:
     """Whether the file can be read only once, or only by this process, as with the path of a file descriptor."""
-    from mesh.extensions.blobs.temporary import descriptor_of
+    from gossamer.mesh.extensions.blobs.temporary import descriptor_of
 
     return file.is_fifo() or descriptor_of(file) is not None
 
@@ -106,7 +106,7 @@ def _get(client: Client, namespace: str, ref: str, output: Path | None) -> None:
             sys.stdout.buffer.write(part)
         sys.stdout.buffer.flush()
         return
-    from mesh.extensions.blobs.temporary import OutputFile
+    from gossamer.mesh.extensions.blobs.temporary import OutputFile
 
     with closing(OutputFile(output)) as file:
         for part in parts:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.cli.input.own_client import Remote
-from mesh.client import Client
-from mesh.extensions.blobs.client import RemoteBlobs
+from gossamer.mesh.cli.input.own_client import Remote
+from gossamer.mesh.client import Client
+from gossamer.mesh.extensions.blobs.client import RemoteBlobs
 
 
 async def _put(client: Client, fields: dict[str, Any]) -> dict[str, Any]:

@@ -13,29 +13,29 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from mesh import Node
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.escaping import escape
-from mesh.base.version import own_version
-from mesh.cli.config.settings import DEFAULTS, Settings
-from mesh.cli.input.options import client_of
-from mesh.cli.output.event_lines import EventPrinter
-from mesh.cli.output.printer import EventLines, complain
-from mesh.cli.process.beside import check_invited, listen_address
-from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.cli.process.up import OPEN_WARNING, ROOTS, read_secret, start_node, stop_node, surface
-from mesh.cli.process.up import main as run_until_left
-from mesh.cli.process.up_options import UpOptions
-from mesh.control.data_directories import names_after
-from mesh.control.errors import ControlError, Misused, NoNode
-from mesh.control.server import ControlServer
-from mesh.extensions.brokers.ends import Ends
-from mesh.extensions.brokers.errors import RouteStopped
-from mesh.extensions.brokers.via import digest
-from mesh.extensions.observe.cli.page import WebOptions, open_page
-from mesh.extensions.observe.web.own_node import OwnNode
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.cli.config.settings import DEFAULTS, Settings
+from gossamer.mesh.cli.input.options import client_of
+from gossamer.mesh.cli.output.event_lines import EventPrinter
+from gossamer.mesh.cli.output.printer import EventLines, complain
+from gossamer.mesh.cli.process.beside import check_invited, listen_address
+from gossamer.mesh.cli.process.service import report_ready, report_stopping
+from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
+from gossamer.mesh.cli.process.up import OPEN_WARNING, ROOTS, read_secret, start_node, stop_node, surface
+from gossamer.mesh.cli.process.up import main as run_until_left
+from gossamer.mesh.cli.process.up_options import UpOptions
+from gossamer.mesh.control.data_directories import names_after
+from gossamer.mesh.control.errors import ControlError, Misused, NoNode
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.brokers.ends import Ends
+from gossamer.mesh.extensions.brokers.errors import RouteStopped
+from gossamer.mesh.extensions.brokers.via import digest
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.extensions.observe.web.own_node import OwnNode
+from gossamer.mesh.node import Node
+from gossamer.transport.tasks import cancel_and_wait
 
 READY_S = 3.0  # the first line waits this long for the broker
 NAME_CHARS_MAX = 40  # length of the part of the bridge's name that it takes from the host or the node

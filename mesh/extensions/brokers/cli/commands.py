@@ -8,11 +8,11 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from mesh.cli.commands.nodes import up
-from mesh.cli.config.command import MemberCommand, config_options
-from mesh.cli.input.options import PathName, command
-from mesh.cli.process.plugin import options_of
-from mesh.extensions.observe.cli.web import WebPlugin
+from gossamer.mesh.cli.commands.nodes import up
+from gossamer.mesh.cli.config.command import MemberCommand, config_options
+from gossamer.mesh.cli.input.options import PathName, command
+from gossamer.mesh.cli.process.plugin import options_of
+from gossamer.mesh.extensions.observe.cli.web import WebPlugin
 
 AS_IN_UP = (
     "secret_file", "is_open", "listen", "advertise", "join", "no_discovery", "grace", "log_level", "log_format",
@@ -49,8 +49,8 @@ def bridge(source: str, target: str, rejected: str | None, data: Path | None, **
     The bridge is a member without a disk. It joins through the node that runs here, or as `gossamer up` does. It waits
     while the broker or the mesh is down, and exits with 1 and the cause if the route cannot continue.
     """
-    from mesh.cli.output.logs import show_logs
-    from mesh.extensions.brokers.cli.bridge import main
+    from gossamer.mesh.cli.output.logs import show_logs
+    from gossamer.mesh.extensions.brokers.cli.bridge import main
 
     show_logs(options.pop("log_level"), options.pop("log_format"))
     is_typed = click.get_current_context().get_parameter_source("data") is not ParameterSource.ENVIRONMENT

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output, complain
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
 
 
 @command()

@@ -12,7 +12,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mesh.base.errors import ValueRefused
+from gossamer.mesh.base.errors import ValueRefused
 
 TIMEOUT_S = 5.0  # how long a call waits for a majority, by default; several elections fit into it
 KEY_BYTES_MAX = 2048  # a name and a key of a program fit

@@ -18,10 +18,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from crdt.core.root_errors import NotPermitted, TryAgain
-from mesh.base.errors import MeshError
-from mesh.extensions.records.errors import NoQuorum
-from mesh.transport.identity import NodeId
+from gossamer.crdt.core.root_errors import NotPermitted, TryAgain
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.records.errors import NoQuorum
+from gossamer.transport.identity import NodeId
 
 __all__ = [
     "Compacted",

@@ -1,6 +1,6 @@
 """The rights that this extension checks in a mesh by invitation."""
 
-from mesh.trust.policy import Need
+from gossamer.mesh.trust.policy import Need
 
 WRITE_KEYS = Need(None, "take locks or write keys")
 VOTE = Need(None, "vote or change the voters")

@@ -10,14 +10,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from mesh.cli.output.printer import complain
-from mesh.transport.system import guard
-from mesh.transport.system.guard_parent import BlockedSignals, start_guard, wait_for_guard
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.transport.system import guard
+from gossamer.transport.system.guard_parent import BlockedSignals, start_guard, wait_for_guard
 
 if TYPE_CHECKING:
-    from mesh.client import Client
-    from mesh.extensions.consensus.recipes.lease import Lease
-    from mesh.extensions.consensus.recipes.lock import Lock
+    from gossamer.mesh.client import Client
+    from gossamer.mesh.extensions.consensus.recipes.lease import Lease
+    from gossamer.mesh.extensions.consensus.recipes.lock import Lock
 
 LOST = 75  # the exit code; EX_TEMPFAIL of sysexits.h
 NOTICE = 0.2  # fraction of the time to live: between the SIGTERM for the command and the end of the lease

@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import F, Seconds, node_options
-from mesh.cli.output.printer import Output
-from mesh.cli.output.values import parse, show, show_lines
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import F, Seconds, node_options
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.output.values import parse, show, show_lines
 
 kv = click.Group("kv", help="Read and write linearizable keys, which need a majority of the voters.")
 kv.command_class = Command
@@ -38,7 +38,7 @@ def _subcommand(name: str) -> Callable[[F], click.Command]:
 
 @contextmanager
 def _keys(store: str, timeout: float, data: Path | None, mesh: str | None) -> Iterator[Any]:
-    from mesh.cli.input.own_client import own_client
+    from gossamer.mesh.cli.input.own_client import own_client
 
     with own_client(data, mesh) as client, client as blocking:
         yield blocking.kv(store, timeout=timeout)
@@ -49,7 +49,7 @@ def _keys(store: str, timeout: float, data: Path | None, mesh: str | None) -> It
 @_stale_option
 def get(key: str, stale: bool, as_json: bool, **where: Any) -> None:
     """Print the value of KEY; with --json also its version. Exit 1 if there is none."""
-    from mesh.control.errors import ControlError
+    from gossamer.mesh.control.errors import ControlError
 
     with _keys(**where) as keys:
         found = keys.entry(key, stale=stale)

@@ -8,11 +8,11 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from mesh.cli.commands.dangers import announce, dry_run_option, is_dry_run
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import Seconds, client_of, command, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import Misused
+from gossamer.mesh.cli.commands.dangers import announce, dry_run_option, is_dry_run
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import Seconds, client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.errors import Misused
 
 LIST_WAIT_S = 30.0  # the node asks other members
 
@@ -62,7 +62,7 @@ class _Runs(Command):
 
 
 def _break(lock: Any, token: int) -> bool:
-    from mesh.base.dangers import broken_lock
+    from gossamer.mesh.base.dangers import broken_lock
 
     for caller in lock.queue():
         if caller.token == token:
@@ -98,9 +98,9 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
         import asyncio
         from functools import partial
 
-        from mesh.cli.input.own_client import own_client
-        from mesh.extensions.consensus.base.errors import LockTimeout
-        from mesh.transport.system.processes import HAS_UNIX_SIGNALS
+        from gossamer.mesh.cli.input.own_client import own_client
+        from gossamer.mesh.extensions.consensus.base.errors import LockTimeout
+        from gossamer.transport.system.processes import HAS_UNIX_SIGNALS
 
         if no_wait and timeout is not None:
             raise click.UsageError("--no-wait and --timeout cannot be combined")
@@ -128,7 +128,7 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
                 ]
                 Output(json=as_json).table(rows, ("name", "state", "token"))
                 return 0
-            from mesh.extensions.consensus.cli.held_command import HeldCommand
+            from gossamer.mesh.extensions.consensus.cli.held_command import HeldCommand
 
             lock = partial(getattr(client, kind), name, ttl=ttl, timeout=0 if no_wait else timeout)
             try:

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import client_of, join_options, node_options
-from mesh.cli.output.printer import Output
-from mesh.cli.process.plugin import Plugin
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import client_of, join_options, node_options
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
 
 consensus = click.Group("consensus", help="Choose between voters and etcd.")
 consensus.command_class = Command

@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import F, client_of, node_options
-from mesh.cli.output.printer import Output
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import F, client_of, node_options
+from gossamer.mesh.cli.output.printer import Output
 
 ANSWER_S = 10.0  # beyond the node's own limit, so that its error comes first
 

@@ -5,12 +5,29 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
 
-from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Changes, Outcome, Page, Range, Transaction
-from mesh.extensions.consensus.base.errors import Compacted
-from mesh.extensions.consensus.embedded.wire import Grant, Read, Renew, Revoke, Transact, Watch, decode_result, encode
+from gossamer.mesh.extensions.consensus.base.backend import (
+    PAGE_ENTRIES_MAX,
+    Backend,
+    Changes,
+    Outcome,
+    Page,
+    Range,
+    Transaction,
+)
+from gossamer.mesh.extensions.consensus.base.errors import Compacted
+from gossamer.mesh.extensions.consensus.embedded.wire import (
+    Grant,
+    Read,
+    Renew,
+    Revoke,
+    Transact,
+    Watch,
+    decode_result,
+    encode,
+)
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.group.group import Group
+    from gossamer.mesh.extensions.consensus.group.group import Group
 
 POLL_S = 2.0  # how long a watch waits at one voter before it asks again
 

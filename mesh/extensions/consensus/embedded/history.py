@@ -8,7 +8,7 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from mesh.extensions.consensus.base.backend import Event, StoredKey
+from gossamer.mesh.extensions.consensus.base.backend import Event, StoredKey
 
 CHANGE_BYTES = 512  # the approximate memory overhead of a change, beyond its key and values
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from mesh.extensions.consensus.base.backend import Changes
-from mesh.extensions.consensus.embedded.store import Limits, Store
-from mesh.extensions.consensus.embedded.wire import (
+from gossamer.mesh.extensions.consensus.base.backend import Changes
+from gossamer.mesh.extensions.consensus.embedded.store import Limits, Store
+from gossamer.mesh.extensions.consensus.embedded.wire import (
     Checkpoint,
     Command,
     Expire,

@@ -16,7 +16,7 @@ from typing import Self, assert_never
 import msgspec
 from msgspec import Struct
 
-from mesh.extensions.consensus.base.backend import (
+from gossamer.mesh.extensions.consensus.base.backend import (
     PAGE_ENTRIES_MAX,
     TRANSACTION_BYTES_MAX,
     Changes,
@@ -30,8 +30,8 @@ from mesh.extensions.consensus.base.backend import (
     StoredKey,
     Transaction,
 )
-from mesh.extensions.consensus.embedded.history import Change, History
-from mesh.extensions.consensus.embedded.wire import (
+from gossamer.mesh.extensions.consensus.embedded.history import Change, History
+from gossamer.mesh.extensions.consensus.embedded.wire import (
     Checkpoint,
     Command,
     Expire,
@@ -43,7 +43,7 @@ from mesh.extensions.consensus.embedded.wire import (
     encode,
     encode_result,
 )
-from mesh.extensions.consensus.group.machine import GENERATION_BITS
+from gossamer.mesh.extensions.consensus.group.machine import GENERATION_BITS
 
 ENTRY_BYTES = 256  # the approximate memory overhead of a key or a cached result
 FRAMING_BYTES = 40  # at most what an entry or an event adds to its key and value in a result

@@ -7,8 +7,8 @@ from typing import Literal, TypeAlias, TypeVar
 import msgspec
 from msgspec import Struct
 
-from mesh.extensions.consensus.base.backend import Range, Transaction, refused
-from mesh.extensions.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefused, LeaseLost
+from gossamer.mesh.extensions.consensus.base.backend import Range, Transaction, refused
+from gossamer.mesh.extensions.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefused, LeaseLost
 
 T = TypeVar("T")
 

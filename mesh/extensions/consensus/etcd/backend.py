@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 
-from mesh.extensions.consensus.base.backend import (
+from gossamer.mesh.extensions.consensus.base.backend import (
     PAGE_ENTRIES_MAX,
     Backend,
     Changes,
@@ -24,9 +24,15 @@ from mesh.extensions.consensus.base.backend import (
     StoredKey,
     Transaction,
 )
-from mesh.extensions.consensus.base.errors import ConsensusFull, ConsensusRefused, LeaseLost, NoQuorum, no_quorum
-from mesh.extensions.consensus.etcd.cluster import Call, Cluster, Member
-from mesh.extensions.consensus.etcd.messages import (
+from gossamer.mesh.extensions.consensus.base.errors import (
+    ConsensusFull,
+    ConsensusRefused,
+    LeaseLost,
+    NoQuorum,
+    no_quorum,
+)
+from gossamer.mesh.extensions.consensus.etcd.cluster import Call, Cluster, Member
+from gossamer.mesh.extensions.consensus.etcd.messages import (
     Cause,
     Failure,
     KeyValue,
@@ -35,8 +41,8 @@ from mesh.extensions.consensus.etcd.messages import (
     Reply,
     TransactionReply,
 )
-from mesh.extensions.consensus.etcd.url import EtcdUrl
-from mesh.extensions.consensus.etcd.watch import watch
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.mesh.extensions.consensus.etcd.watch import watch
 
 PAGE_BYTES = 1 << 20  # a page ends with the entry that reaches this size
 FIRST_ENTRIES = 32  # etcd limits a read by count only, so a few entries show how large they are

@@ -9,11 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
-from mesh.extensions.consensus.etcd.connection import Connections
-from mesh.extensions.consensus.etcd.credentials import password
-from mesh.extensions.consensus.etcd.messages import Cause, Failure, Reply, TokenReply
-from mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
+from gossamer.mesh.extensions.consensus.etcd.connection import Connections
+from gossamer.mesh.extensions.consensus.etcd.credentials import password
+from gossamer.mesh.extensions.consensus.etcd.messages import Cause, Failure, Reply, TokenReply
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Reply)

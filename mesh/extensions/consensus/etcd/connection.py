@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 import aiohttp
 import msgspec
 
-from mesh.base.errors import Closed
-from mesh.extensions.consensus.base.errors import ConsensusRefused
-from mesh.extensions.consensus.etcd.credentials import Certificates
-from mesh.extensions.consensus.etcd.messages import Cause, Failure, Line, Reply
-from mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused
+from gossamer.mesh.extensions.consensus.etcd.credentials import Certificates
+from gossamer.mesh.extensions.consensus.etcd.messages import Cause, Failure, Line, Reply
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
 
 R = TypeVar("R", bound=Reply)
 

@@ -6,9 +6,9 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from mesh.base.adapter_errors import AdapterError
-from mesh.base.urls.url import Url
-from mesh.extensions.consensus.base.errors import ConsensusRefused
+from gossamer.mesh.base.adapter_errors import AdapterError
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused
 
 
 def password(url: Url) -> str:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
-from mesh.base.adapter_errors import InvalidUrl
-from mesh.base.urls.url import FILE_OPTIONS, Url
-from mesh.transport.address import join_address
+from gossamer.mesh.base.adapter_errors import InvalidUrl
+from gossamer.mesh.base.urls.url import FILE_OPTIONS, Url
+from gossamer.transport.address import join_address
 
 FORM = "etcd://[USER@]HOST[:PORT],…[/PREFIX][?OPTION=FILE&…]"
 PORT = 2379

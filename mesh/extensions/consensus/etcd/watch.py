@@ -7,10 +7,10 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import TypeAlias
 
-from mesh.extensions.consensus.base.backend import Changes, Event, Range
-from mesh.extensions.consensus.base.errors import Compacted
-from mesh.extensions.consensus.etcd.cluster import FRESH_S, PATIENCE_S, PAUSE_S, Call, Cluster, Member
-from mesh.extensions.consensus.etcd.messages import Cause, Failure, KeyValue, RangeReply, WatchReply
+from gossamer.mesh.extensions.consensus.base.backend import Changes, Event, Range
+from gossamer.mesh.extensions.consensus.base.errors import Compacted
+from gossamer.mesh.extensions.consensus.etcd.cluster import FRESH_S, PATIENCE_S, PAUSE_S, Call, Cluster, Member
+from gossamer.mesh.extensions.consensus.etcd.messages import Cause, Failure, KeyValue, RangeReply, WatchReply
 
 Replies: TypeAlias = AsyncGenerator[WatchReply, None]
 

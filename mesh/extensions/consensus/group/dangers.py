@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from mesh.base.dangers import Danger
+from gossamer.mesh.base.dangers import Danger
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.group.directory import Directory
+    from gossamer.mesh.extensions.consensus.group.directory import Directory
 
 
 def bootstrap(directory: Directory, names: Sequence[object], force: bool) -> Danger:

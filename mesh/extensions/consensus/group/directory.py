@@ -11,14 +11,14 @@ from typing import TypeVar
 
 from msgspec import DecodeError, msgpack
 
-from mesh.base.dangers import Row
-from mesh.base.errors import WAS_REVOKED, MeshError
-from mesh.core.extension import UNREACHED, Context
-from mesh.extensions.consensus.base.errors import ConsensusRefused
-from mesh.extensions.consensus.base.names import SPACE
-from mesh.extensions.consensus.group.disk import LOST, REJOINS
-from mesh.extensions.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
-from mesh.extensions.consensus.group.wire import Charter, Report, Roster, node_of
+from gossamer.mesh.base.dangers import Row
+from gossamer.mesh.base.errors import WAS_REVOKED, MeshError
+from gossamer.mesh.core.extension import UNREACHED, Context
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused
+from gossamer.mesh.extensions.consensus.base.names import SPACE
+from gossamer.mesh.extensions.consensus.group.disk import LOST, REJOINS
+from gossamer.mesh.extensions.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
+from gossamer.mesh.extensions.consensus.group.wire import Charter, Report, Roster, node_of
 
 T = TypeVar("T")
 NO_ROSTER = Roster(0, (), (), {})

@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 from msgspec import Struct, field, msgpack
 
-from mesh.core.extension import Context
-from mesh.extensions.consensus.base.names import TABLE
-from mesh.extensions.consensus.group.wire import TOKEN_BYTES, Charter
-from mesh.extensions.consensus.raft.interface import Stored, Write
-from mesh.extensions.consensus.raft.wire import HardState, LogEntry, Snapshot
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.base.names import TABLE
+from gossamer.mesh.extensions.consensus.group.wire import TOKEN_BYTES, Charter
+from gossamer.mesh.extensions.consensus.raft.interface import Stored, Write
+from gossamer.mesh.extensions.consensus.raft.wire import HardState, LogEntry, Snapshot
 
 PART_BYTES = 1 << 20
 DAMAGED = "has a damaged log"

@@ -9,16 +9,26 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mesh.base.errors import AccessDenied, Closed
-from mesh.core.extension import Context
-from mesh.extensions.consensus.base.errors import ConsensusFull, NoQuorum, no_quorum
-from mesh.extensions.consensus.base.names import SPACE
-from mesh.extensions.consensus.group.directory import Directory
-from mesh.extensions.consensus.group.machine import VALUE_BYTES_MAX
-from mesh.extensions.consensus.group.wire import Batch, Note, Opened, Probe, Refused, Report, Results, batches, node_of
-from mesh.transport.base import Timer
-from mesh.transport.errors import ValueRefused
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import AccessDenied, Closed
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusFull, NoQuorum, no_quorum
+from gossamer.mesh.extensions.consensus.base.names import SPACE
+from gossamer.mesh.extensions.consensus.group.directory import Directory
+from gossamer.mesh.extensions.consensus.group.machine import VALUE_BYTES_MAX
+from gossamer.mesh.extensions.consensus.group.wire import (
+    Batch,
+    Note,
+    Opened,
+    Probe,
+    Refused,
+    Report,
+    Results,
+    batches,
+    node_of,
+)
+from gossamer.transport.base import Timer
+from gossamer.transport.errors import ValueRefused
+from gossamer.transport.identity import NodeId
 
 CALLS_MAX = 65_536  # calls that wait on one member; a further one raises ConsensusFull
 SENT_MAX = 1024  # calls in flight; the others wait within their timeout

@@ -14,28 +14,28 @@ from typing import Any, TypeVar
 
 from msgspec import DecodeError, msgpack, structs
 
-from mesh.base.errors import Closed, MeshError
-from mesh.base.waits import wait_until
-from mesh.core.extension import Context
-from mesh.core.restore_extension import RestoreExtension, Wait
-from mesh.extensions.consensus.base.names import NOTES, REQUESTS
-from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
-from mesh.extensions.consensus.group import wire
-from mesh.extensions.consensus.group.directory import Directory
-from mesh.extensions.consensus.group.disk import DISK_FAILS, LOST, REJOINS, Disk, Head
-from mesh.extensions.consensus.group.events import VoterFailed, VotersChanged, VotersConflict
-from mesh.extensions.consensus.group.forwarder import Forwarder
-from mesh.extensions.consensus.group.machine import StateMachine
-from mesh.extensions.consensus.group.rejoin import rejoin
-from mesh.extensions.consensus.group.replica import Replica
-from mesh.extensions.consensus.group.sessions import ReplicatedState
-from mesh.extensions.consensus.group.voters import Voters
-from mesh.extensions.consensus.group.wire import Charter, Note, Report, Roster, node_of
-from mesh.extensions.consensus.raft.interface import Stored
-from mesh.extensions.consensus.raft.wire import Config, Snapshot
-from mesh.protocol.facts import PeerMisbehaved
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.restore_extension import RestoreExtension, Wait
+from gossamer.mesh.extensions.consensus.base.names import NOTES, REQUESTS
+from gossamer.mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
+from gossamer.mesh.extensions.consensus.group import wire
+from gossamer.mesh.extensions.consensus.group.directory import Directory
+from gossamer.mesh.extensions.consensus.group.disk import DISK_FAILS, LOST, REJOINS, Disk, Head
+from gossamer.mesh.extensions.consensus.group.events import VoterFailed, VotersChanged, VotersConflict
+from gossamer.mesh.extensions.consensus.group.forwarder import Forwarder
+from gossamer.mesh.extensions.consensus.group.machine import StateMachine
+from gossamer.mesh.extensions.consensus.group.rejoin import rejoin
+from gossamer.mesh.extensions.consensus.group.replica import Replica
+from gossamer.mesh.extensions.consensus.group.sessions import ReplicatedState
+from gossamer.mesh.extensions.consensus.group.voters import Voters
+from gossamer.mesh.extensions.consensus.group.wire import Charter, Note, Report, Roster, node_of
+from gossamer.mesh.extensions.consensus.raft.interface import Stored
+from gossamer.mesh.extensions.consensus.raft.wire import Config, Snapshot
+from gossamer.mesh.protocol.facts import PeerMisbehaved
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader

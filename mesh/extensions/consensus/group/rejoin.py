@@ -11,14 +11,14 @@ import asyncio
 from contextlib import suppress
 from typing import Literal
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.consensus.group.directory import Directory
-from mesh.extensions.consensus.group.disk import REJOINS
-from mesh.extensions.consensus.group.voters import Survey, Voters
-from mesh.extensions.consensus.group.wire import node_of
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.group.directory import Directory
+from gossamer.mesh.extensions.consensus.group.disk import REJOINS
+from gossamer.mesh.extensions.consensus.group.voters import Survey, Voters
+from gossamer.mesh.extensions.consensus.group.wire import node_of
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 AGAIN_S = 1.0  # at least a second, so that two restores of one backup get different generations from the clock
 CHANGE_S = 10.0

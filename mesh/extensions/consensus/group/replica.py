@@ -10,12 +10,12 @@ from typing import cast
 
 from msgspec import msgpack
 
-from mesh.core.extension import Context
-from mesh.extensions.consensus.group.directory import Directory
-from mesh.extensions.consensus.group.disk import DISK_FAILS, LOST, REJOINS, RESTORED, Disk, Head
-from mesh.extensions.consensus.group.events import VoterFailed, VotersLeaderChanged
-from mesh.extensions.consensus.group.sessions import ReplicatedState
-from mesh.extensions.consensus.group.wire import (
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.group.directory import Directory
+from gossamer.mesh.extensions.consensus.group.disk import DISK_FAILS, LOST, REJOINS, RESTORED, Disk, Head
+from gossamer.mesh.extensions.consensus.group.events import VoterFailed, VotersLeaderChanged
+from gossamer.mesh.extensions.consensus.group.sessions import ReplicatedState
+from gossamer.mesh.extensions.consensus.group.wire import (
     Advance,
     Batch,
     Change,
@@ -31,12 +31,12 @@ from mesh.extensions.consensus.group.wire import (
     batches,
     node_of,
 )
-from mesh.extensions.consensus.raft.interface import Diverged, RaftError, Ready, Role, Settings, Stored
-from mesh.extensions.consensus.raft.machine import Raft
-from mesh.extensions.consensus.raft.wire import Config
-from mesh.transport.base import SECOND, Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.extensions.consensus.raft.interface import Diverged, RaftError, Ready, Role, Settings, Stored
+from gossamer.mesh.extensions.consensus.raft.machine import Raft
+from gossamer.mesh.extensions.consensus.raft.wire import Config
+from gossamer.transport.base import SECOND, Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import UpkeepCall
 
 SETTINGS = Settings(commit_delay_ns=2_000_000)  # saves two messages for each single write
 LOG_BYTES_MIN = 2 << 20  # a log is compacted when it has this size, and at least that of its snapshot
@@ -71,7 +71,7 @@ class Replica:
         self.head = head
         self.state = state
         self.group = head.charter.group
-        self.raft = Raft(head.voter, stored, SETTINGS, context.rng("raft"), self._now())
+        self.raft: Raft = Raft(head.voter, stored, SETTINGS, context.rng("raft"), self._now())
         self._run = context.rng("voters").getrandbits(48)
         self._serial_at_start = self._serial = head.serial
         self._proposed: dict[int, tuple[NodeId, Batch]] = {}  # by index; Raft bounds what is not committed

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from msgspec import Struct, msgpack
 
-from mesh.extensions.consensus.group.machine import StateMachine
-from mesh.extensions.consensus.group.wire import Advance, Commands, OpenSession
+from gossamer.mesh.extensions.consensus.group.machine import StateMachine
+from gossamer.mesh.extensions.consensus.group.wire import Advance, Commands, OpenSession
 
 SESSIONS_MAX = 4096  # one for each run of a member; beyond it the least recently used expires
 RESULT_BYTES_MAX = 32 << 20  # size of the results that are cached for retries; beyond it too

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from mesh.transport.identity import NodeId
+from gossamer.transport.identity import NodeId
 
 
 @dataclass(frozen=True, slots=True)

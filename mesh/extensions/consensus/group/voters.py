@@ -9,18 +9,18 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Literal, Protocol, TypeVar
 
-from mesh.base.dangers import Danger
-from mesh.base.durations import to_seconds
-from mesh.base.errors import AmbiguousName, UnknownMember
-from mesh.core.extension import Context
-from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
-from mesh.extensions.consensus.base.rights import VOTE
-from mesh.extensions.consensus.group import dangers, wire
-from mesh.extensions.consensus.group.directory import Directory
-from mesh.extensions.consensus.group.disk import DISK_FAILS, REJOINS
-from mesh.extensions.consensus.group.status import Voter, VoterGroup
-from mesh.extensions.consensus.group.wire import Report, Roster, node_of
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.dangers import Danger
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.base.errors import AmbiguousName, UnknownMember
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
+from gossamer.mesh.extensions.consensus.base.rights import VOTE
+from gossamer.mesh.extensions.consensus.group import dangers, wire
+from gossamer.mesh.extensions.consensus.group.directory import Directory
+from gossamer.mesh.extensions.consensus.group.disk import DISK_FAILS, REJOINS
+from gossamer.mesh.extensions.consensus.group.status import Voter, VoterGroup
+from gossamer.mesh.extensions.consensus.group.wire import Report, Roster, node_of
+from gossamer.transport.identity import NodeId
 
 T = TypeVar("T")
 VOTERS_MAX = 9  # each further voter makes every write more expensive

@@ -6,9 +6,9 @@ from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from mesh.extensions.consensus.group.machine import VALUE_BYTES_MAX
-from mesh.extensions.consensus.raft.wire import Message, Number
-from mesh.transport.identity import KEY_BYTES, NodeId
+from gossamer.mesh.extensions.consensus.group.machine import VALUE_BYTES_MAX
+from gossamer.mesh.extensions.consensus.raft.wire import Message, Number
+from gossamer.transport.identity import KEY_BYTES, NodeId
 
 TOKEN_BYTES = 8
 ITEM_OVERHEAD_BYTES = 16  # at most, of an encoded item beside its value

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
-from mesh.extensions.consensus.raft.wire import HardState, LogEntry, Message, ServerId, Snapshot
+from gossamer.mesh.extensions.consensus.raft.wire import HardState, LogEntry, Message, ServerId, Snapshot
 
 
 class RaftError(Exception):

@@ -6,8 +6,8 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter
 
-from mesh.extensions.consensus.raft.interface import Write
-from mesh.extensions.consensus.raft.wire import Config, HardState, LogEntry, Snapshot
+from gossamer.mesh.extensions.consensus.raft.interface import Write
+from gossamer.mesh.extensions.consensus.raft.wire import Config, HardState, LogEntry, Snapshot
 
 ENTRY_OVERHEAD_BYTES = 32  # at most, of an encoded command beside its data
 

@@ -13,10 +13,19 @@ from operator import attrgetter
 from random import Random
 from typing import assert_never
 
-from mesh.extensions.consensus.raft.interface import Busy, Diverged, NotLeader, Ready, Role, Settings, Stored, Write
-from mesh.extensions.consensus.raft.log import Log
-from mesh.extensions.consensus.raft.progress import Progress
-from mesh.extensions.consensus.raft.wire import (
+from gossamer.mesh.extensions.consensus.raft.interface import (
+    Busy,
+    Diverged,
+    NotLeader,
+    Ready,
+    Role,
+    Settings,
+    Stored,
+    Write,
+)
+from gossamer.mesh.extensions.consensus.raft.log import Log
+from gossamer.mesh.extensions.consensus.raft.progress import Progress
+from gossamer.mesh.extensions.consensus.raft.wire import (
     Append,
     Appended,
     Config,

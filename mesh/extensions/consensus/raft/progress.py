@@ -4,9 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from mesh.extensions.consensus.raft.interface import Settings
-from mesh.extensions.consensus.raft.log import Log
-from mesh.extensions.consensus.raft.wire import Append, LogEntry, PartReceived, Rejected, Snapshot, SnapshotPart
+from gossamer.mesh.extensions.consensus.raft.interface import Settings
+from gossamer.mesh.extensions.consensus.raft.log import Log
+from gossamer.mesh.extensions.consensus.raft.wire import (
+    Append,
+    LogEntry,
+    PartReceived,
+    Rejected,
+    Snapshot,
+    SnapshotPart,
+)
 
 
 class Progress:

@@ -11,9 +11,9 @@ from collections.abc import Callable, Coroutine
 from contextlib import aclosing, suppress
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Put, Range, Transaction
-from mesh.extensions.consensus.base.errors import Compacted, LeaseLost
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Put, Range, Transaction
+from gossamer.mesh.extensions.consensus.base.errors import Compacted, LeaseLost
 
 KEY = b"evicted"
 PAUSE_S = 0.5  # before the watch begins, so that a short hold costs none, and after it has failed

@@ -10,15 +10,24 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from mesh.base.durations import positive_seconds
-from mesh.core.blocking import live_object
-from mesh.extensions.consensus.base.backend import Compare, Delete, Get, Outcome, Put, Range, StoredKey, Transaction
-from mesh.extensions.consensus.base.errors import VersionMismatch
-from mesh.extensions.consensus.recipes.lease import Lease, Service, condition_of, refusal_of, wait_for_all
-from mesh.extensions.consensus.recipes.listing import read_all
-from mesh.extensions.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
-from mesh.extensions.consensus.recipes.watch import Feed, KeyWatch
-from mesh.transport.backoff import FULL_JITTER, pause_after
+from gossamer.mesh.base.durations import positive_seconds
+from gossamer.mesh.core.blocking import live_object
+from gossamer.mesh.extensions.consensus.base.backend import (
+    Compare,
+    Delete,
+    Get,
+    Outcome,
+    Put,
+    Range,
+    StoredKey,
+    Transaction,
+)
+from gossamer.mesh.extensions.consensus.base.errors import VersionMismatch
+from gossamer.mesh.extensions.consensus.recipes.lease import Lease, Service, condition_of, refusal_of, wait_for_all
+from gossamer.mesh.extensions.consensus.recipes.listing import read_all
+from gossamer.mesh.extensions.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
+from gossamer.mesh.extensions.consensus.recipes.watch import Feed, KeyWatch
+from gossamer.transport.backoff import FULL_JITTER, pause_after
 
 UPDATES_MAX = 100  # attempts of one ``update``
 PAUSE_S = 0.002  # the longest first pause between attempts; it doubles

@@ -15,16 +15,16 @@ from datetime import timedelta
 from random import Random
 from typing import Any, TypeAlias
 
-from mesh.base.blocks import Block, open_blocks
-from mesh.base.durations import to_seconds
-from mesh.base.errors import Closed, MeshError
-from mesh.core.interruptions import give_back
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Outcome
-from mesh.extensions.consensus.base.errors import ConsensusRefused, LeaseLost
-from mesh.extensions.consensus.base.events import LeaseExpired, LeaseNotReleased
-from mesh.extensions.consensus.recipes.evictions import EvictionWatch
-from mesh.protocol.facts import Fact
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.blocks import Block, open_blocks
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.core.interruptions import give_back
+from gossamer.mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Outcome
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, LeaseLost
+from gossamer.mesh.extensions.consensus.base.events import LeaseExpired, LeaseNotReleased
+from gossamer.mesh.extensions.consensus.recipes.evictions import EvictionWatch
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.transport.upkeep import Upkeep
 
 TRUSTED = 0.9  # fraction of the time to live; the rest is for clocks that drift, and for the holder to stop its work
 RENEW_AFTER = 1 / 3  # fraction of the time to live

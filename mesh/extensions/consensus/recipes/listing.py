@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Page, Range, StoredKey
-from mesh.extensions.consensus.base.errors import Compacted
+from gossamer.mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Page, Range, StoredKey
+from gossamer.mesh.extensions.consensus.base.errors import Compacted
 
 TRIES_MAX = 3  # tries of a listing whose revision is compacted between pages; then it raises ``Compacted``
 

@@ -12,15 +12,23 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar, overload
 
-from mesh.base.blocks import Block, enter_block, open_blocks
-from mesh.base.durations import seconds
-from mesh.base.errors import Closed, MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.base.type_variables import Result
-from mesh.base.waits import retry
-from mesh.core.interruptions import take
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Compare, Put, Range, StoredKey, Transaction, refused
-from mesh.extensions.consensus.base.errors import (
+from gossamer.mesh.base.blocks import Block, enter_block, open_blocks
+from gossamer.mesh.base.durations import seconds
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.core.interruptions import take
+from gossamer.mesh.extensions.consensus.base.backend import (
+    TIMEOUT_S,
+    Compare,
+    Put,
+    Range,
+    StoredKey,
+    Transaction,
+    refused,
+)
+from gossamer.mesh.extensions.consensus.base.errors import (
     Compacted,
     LeaseLost,
     LockTimeout,
@@ -29,11 +37,11 @@ from mesh.extensions.consensus.base.errors import (
     needed_for,
     no_quorum,
 )
-from mesh.extensions.consensus.recipes.evictions import evict
-from mesh.extensions.consensus.recipes.lease import AGAIN_S, ENDED, Claim, Lease, Service
-from mesh.extensions.consensus.recipes.listing import read_all
-from mesh.extensions.consensus.recipes.takeover import Takeover
-from mesh.extensions.consensus.recipes.values import decode_value, pack_value, prefix_of
+from gossamer.mesh.extensions.consensus.recipes.evictions import evict
+from gossamer.mesh.extensions.consensus.recipes.lease import AGAIN_S, ENDED, Claim, Lease, Service
+from gossamer.mesh.extensions.consensus.recipes.listing import read_all
+from gossamer.mesh.extensions.consensus.recipes.takeover import Takeover
+from gossamer.mesh.extensions.consensus.recipes.values import decode_value, pack_value, prefix_of
 
 TTL_MIN_S = 0.1
 TTL_MAX_S = 30 * 86_400.0

@@ -9,9 +9,17 @@ from __future__ import annotations
 
 from contextlib import aclosing, suppress
 
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Put, Range, StoredKey, Transaction
-from mesh.extensions.consensus.base.errors import Compacted
-from mesh.extensions.consensus.recipes.evictions import evict
+from gossamer.mesh.extensions.consensus.base.backend import (
+    TIMEOUT_S,
+    Backend,
+    Compare,
+    Put,
+    Range,
+    StoredKey,
+    Transaction,
+)
+from gossamer.mesh.extensions.consensus.base.errors import Compacted
+from gossamer.mesh.extensions.consensus.recipes.evictions import evict
 
 
 class Takeover:

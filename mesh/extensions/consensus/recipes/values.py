@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdt.typed.conversion import Mismatch
-from crdt.typed.packing import pack, unpack
-from crdt.typed.plain import SCALARS
-from crdt.typed.round_trip import is_copy
-from mesh.base.errors import ValueRefused
-from mesh.extensions.consensus.base.backend import refused
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.packing import pack, unpack
+from gossamer.crdt.typed.plain import SCALARS
+from gossamer.crdt.typed.round_trip import is_copy
+from gossamer.mesh.base.errors import ValueRefused
+from gossamer.mesh.extensions.consensus.base.backend import refused
 
 NAME_BYTES_MAX = 256
 KEY_BYTES_MAX = 1024

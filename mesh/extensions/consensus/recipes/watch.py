@@ -8,11 +8,11 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any, Self
 
-from mesh.base.errors import Closed
-from mesh.extensions.consensus.base.backend import Event, Range
-from mesh.extensions.consensus.base.errors import Compacted, needed_for
-from mesh.extensions.consensus.recipes.lease import Service
-from mesh.extensions.consensus.recipes.values import decode_value
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.extensions.consensus.base.backend import Event, Range
+from gossamer.mesh.extensions.consensus.base.errors import Compacted, needed_for
+from gossamer.mesh.extensions.consensus.recipes.lease import Service
+from gossamer.mesh.extensions.consensus.recipes.values import decode_value
 
 BUFFER_BYTES_MAX = 4 << 20  # size of unread changes; beyond it, they wait in the history of the voters
 EVENT_BYTES = 256  # the overhead of a change, beyond its key and value

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from mesh.base.escaping import escape
-from mesh.base.sizes import show_size
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output
-from mesh.extensions.dask.protocol import DESCRIBE_S, NO_MACHINE, installed_versions
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.sizes import show_size
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.extensions.dask.protocol import DESCRIBE_S, NO_MACHINE, installed_versions
 
 COLUMNS = ("name", "id", "address", "state", "cores", "memory", "resources", "python", "dask", "clusters")
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from mesh.cli.process.plugin import Plugin
+from gossamer.mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
-    from mesh import Node
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.node import Node
 
 
 class DaskPlugin(Plugin):
@@ -18,6 +18,6 @@ class DaskPlugin(Plugin):
         return options
 
     def prepare_node(self, node: Node) -> None:
-        from mesh.extensions.dask.extension import DaskExtension
+        from gossamer.mesh.extensions.dask.extension import DaskExtension
 
         DaskExtension.of(node).budget = self._budget

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.base.sizes import show_size
-from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import PathName, client_of, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.cli.output.progress import ProgressLine
-from mesh.control.errors import ControlError, Misused, Refused, Unanswered
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.sizes import show_size
+from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import PathName, client_of, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.output.progress import ProgressLine
+from gossamer.mesh.control.errors import ControlError, Misused, Refused, Unanswered
 
 if TYPE_CHECKING:
-    from mesh.control.connection import Client
+    from gossamer.mesh.control.connection import Client
 
 WAIT_S = 120.0  # a node that has just started waits for the mesh, and a member may be slow
 RECONNECT_S = 0.3  # while the node restarts, as a runner does at each push
@@ -66,9 +66,9 @@ def push(
     """
     from msgspec.structs import astuple
 
-    from mesh.control.data_directories import state_folder
-    from mesh.extensions.folders.scan_cache import ScanCache
-    from mesh.extensions.folders.source import scan
+    from gossamer.mesh.control.data_directories import state_folder
+    from gossamer.mesh.extensions.folders.scan_cache import ScanCache
+    from gossamer.mesh.extensions.folders.source import scan
 
     check_folder_name(name)
     out = Output(json=as_json)
@@ -185,8 +185,8 @@ def pull(name: str, directory: Path, follow: bool, data: Path | None, mesh: str 
 
     The JSON has the keys name, version, files, bytes, written, removed and kept, with --follow once for each version.
     """
-    from mesh.extensions.folders.target import Target
-    from mesh.transport.system.files import folder_lock
+    from gossamer.mesh.extensions.folders.target import Target
+    from gossamer.transport.system.files import folder_lock
 
     check_folder_name(name)
     out = Output(json=as_json)
@@ -274,7 +274,7 @@ def delete(name: str, data: Path | None, mesh: str | None, as_json: bool) -> Non
 
 
 def check_folder_name(name: str) -> None:
-    from mesh.extensions.folders.head import check_name
+    from gossamer.mesh.extensions.folders.head import check_name
 
     with _reported_as(Misused):
         check_name(name)
@@ -282,7 +282,7 @@ def check_folder_name(name: str) -> None:
 
 @contextmanager
 def _reported_as(kind: type[ControlError]) -> Iterator[None]:
-    from mesh.extensions.folders.errors import FolderError
+    from gossamer.mesh.extensions.folders.errors import FolderError
 
     try:
         yield

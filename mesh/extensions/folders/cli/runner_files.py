@@ -10,9 +10,9 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from mesh.extensions.folders.head import Head
-from mesh.transport.system.files import write_atomically
-from mesh.transport.system.paths import quote_reserved
+from gossamer.mesh.extensions.folders.head import Head
+from gossamer.transport.system.files import write_atomically
+from gossamer.transport.system.paths import quote_reserved
 
 ASSIGNMENT_VARIABLE = "_GOSSAMER_RUNNER"
 FOLDERS = "folders"  # in a node's data directory

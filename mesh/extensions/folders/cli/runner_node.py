@@ -13,29 +13,30 @@ from typing import Any
 
 import msgspec
 
-from mesh import Agent, Node
-from mesh.base.errors import MeshError, StorageFault
-from mesh.cli.commands.nodes import read_options
-from mesh.cli.input.modules import file_of
-from mesh.cli.output.printer import complain
-from mesh.cli.process.plugin import Plugin
-from mesh.cli.process.up import main, with_invitation
-from mesh.cli.process.up_options import UpOptions, as_paired_member
-from mesh.control.errors import ControlError
-from mesh.extensions.agents.cli.program import agents_in
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.folders.catalog import RETRY_S_MAX
-from mesh.extensions.folders.cli.runner_files import Assignment, Member, Report, RunnerFiles
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.head import Head
-from mesh.extensions.folders.pull import UNAVAILABLE, Pull, explain
-from mesh.extensions.folders.runners import Runner
-from mesh.transport.base import Timer
-from mesh.transport.identity import NodeId
-from mesh.transport.system.tied_processes import ParentProcess
-from mesh.trust.policy import Need
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.cli.commands.nodes import read_options
+from gossamer.mesh.cli.input.modules import file_of
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.process.plugin import Plugin
+from gossamer.mesh.cli.process.up import main, with_invitation
+from gossamer.mesh.cli.process.up_options import UpOptions, as_paired_member
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.cli.program import agents_in
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.mesh.extensions.folders.catalog import RETRY_S_MAX
+from gossamer.mesh.extensions.folders.cli.runner_files import Assignment, Member, Report, RunnerFiles
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.head import Head
+from gossamer.mesh.extensions.folders.pull import UNAVAILABLE, Pull, explain
+from gossamer.mesh.extensions.folders.runners import Runner
+from gossamer.mesh.node import Node
+from gossamer.mesh.trust.policy import Need
+from gossamer.transport.base import Timer
+from gossamer.transport.identity import NodeId
+from gossamer.transport.system.tied_processes import ParentProcess
 
 PUSH_CODE = Need(None, "push code", role="admin")
 ERROR_CHARS_MAX = 1000  # the runner's own log has the whole traceback

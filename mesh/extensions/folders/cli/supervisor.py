@@ -17,18 +17,18 @@ from typing import Any
 
 import msgspec
 
-from mesh.cli.commands.nodes import read_options
-from mesh.cli.output.printer import complain
-from mesh.cli.process.check import check
-from mesh.cli.process.stopping import LINGER_S
-from mesh.cli.process.up import secret_file_of, with_invitation
-from mesh.cli.process.up_options import UpOptions, as_paired_member, candidates, in_machine_mesh, with_pairing
-from mesh.control.connection import is_running
-from mesh.control.errors import ControlError, Misused
-from mesh.core.stored_members import is_invited
-from mesh.extensions.agents.cli.reload import Supervisor
-from mesh.extensions.folders.cli.commands import check_folder_name
-from mesh.extensions.folders.cli.runner_files import (
+from gossamer.mesh.cli.commands.nodes import read_options
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.cli.process.check import check
+from gossamer.mesh.cli.process.stopping import LINGER_S
+from gossamer.mesh.cli.process.up import secret_file_of, with_invitation
+from gossamer.mesh.cli.process.up_options import UpOptions, as_paired_member, candidates, in_machine_mesh, with_pairing
+from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.core.stored_members import is_invited
+from gossamer.mesh.extensions.agents.cli.reload import Supervisor
+from gossamer.mesh.extensions.folders.cli.commands import check_folder_name
+from gossamer.mesh.extensions.folders.cli.runner_files import (
     ASSIGNMENT_VARIABLE,
     Assignment,
     Failure,
@@ -36,10 +36,10 @@ from mesh.extensions.folders.cli.runner_files import (
     Report,
     RunnerFiles,
 )
-from mesh.extensions.folders.cli.runner_node import run_node
-from mesh.transport.system.files import folder_lock
-from mesh.transport.system.private_files import make_private_folder
-from mesh.transport.system.tied_processes import TiedProcess
+from gossamer.mesh.extensions.folders.cli.runner_node import run_node
+from gossamer.transport.system.files import folder_lock
+from gossamer.transport.system.private_files import make_private_folder
+from gossamer.transport.system.tied_processes import TiedProcess
 
 LOAD_S = 120.0  # guess: for imports. The node is offline meanwhile, so a hanging one must not last
 PAUSES_S = (0.0, 5.0, 15.0, 60.0, 300.0)  # before the good version is started again, by the failures in a row

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, TypeAlias
 
-from crdt.core.root_errors import TryAgain, UsageError
-from mesh.extensions.gateway.base.values import to_json
-from mesh.messaging.content.part import Part
+from gossamer.crdt.core.root_errors import TryAgain, UsageError
+from gossamer.mesh.extensions.gateway.base.values import to_json
+from gossamer.mesh.messaging.content.part import Part
 
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
 

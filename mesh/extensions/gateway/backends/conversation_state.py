@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.messaging.content.part import Part
+from gossamer.mesh.messaging.content.part import Part
 
 KEY = "gossamer.a2a"
 

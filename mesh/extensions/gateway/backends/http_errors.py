@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.extensions.gateway.http.outbound import explain_status
+from gossamer.mesh.extensions.gateway.http.outbound import explain_status
 
 BODY_CHARS_MAX = 300  # length of a body, in the text of an error
 

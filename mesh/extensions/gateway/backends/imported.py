@@ -12,17 +12,17 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.waits import wait_for_event
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.agent import Agent, Function
-from mesh.extensions.agents.call import Call, NotRun
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
-from mesh.extensions.gateway.backends.base import NoEndpoint
-from mesh.extensions.gateway.backends.tool_list import Tool, TooManyTools, fitting
-from mesh.extensions.gateway.base.external_functions import add_function, as_word, as_words
-from mesh.transport.backoff import Backoff
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.agent import Agent, Function
+from gossamer.mesh.extensions.agents.call import Call, NotRun
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
+from gossamer.mesh.extensions.gateway.backends.tool_list import Tool, TooManyTools, fitting
+from gossamer.mesh.extensions.gateway.base.external_functions import add_function, as_word, as_words
+from gossamer.transport.backoff import Backoff
 
 ANSWER_S = 60.0  # timeout for a connection or a list of tools: a command may have to install its server first
 CLOSE_S = 10.0  # timeout for closing a connection, which may have to kill a process; it is then cancelled

@@ -6,11 +6,11 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from crdt.typed.plain import plain
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.results import marked
-from mesh.extensions.gateway.backends.base import NoEndpoint, Reply, Turn
-from mesh.extensions.gateway.base.values import to_arguments, to_parts, with_parts
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.results import marked
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint, Reply, Turn
+from gossamer.mesh.extensions.gateway.base.values import to_arguments, to_parts, with_parts
 
 
 class LocalBackend:

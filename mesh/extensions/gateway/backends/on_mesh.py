@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from msgspec import structs
 
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
-from mesh.extensions.gateway.backends.conversation_state import ConversationState
-from mesh.extensions.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
-from mesh.extensions.gateway.base.values import NoParameter, to_answer, to_parts, with_parts
-from mesh.extensions.tasks.journal.errors import NotAsked, UnknownTask
-from mesh.messaging.content.part import Part
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn
+from gossamer.mesh.extensions.gateway.backends.conversation_state import ConversationState
+from gossamer.mesh.extensions.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
+from gossamer.mesh.extensions.gateway.base.values import NoParameter, to_answer, to_parts, with_parts
+from gossamer.mesh.extensions.tasks.journal.errors import NotAsked, UnknownTask
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.transport.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
-    from mesh.extensions.tasks.journal.status import TaskEvent
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.journal.status import TaskEvent
 
     Emitted: TypeAlias = list[tuple[TaskEvent, list[Part]]]
 

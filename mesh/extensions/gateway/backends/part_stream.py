@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from mesh.messaging.content.part import Part
+from gossamer.mesh.messaging.content.part import Part
 
 UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
 VOIDED = "gossamer.voided"  # the key in the metadata of a part

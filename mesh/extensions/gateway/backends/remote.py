@@ -7,13 +7,13 @@ from collections.abc import AsyncGenerator
 from dataclasses import replace
 from typing import Any
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.agents.waiting import CURRENT_TRY
-from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
-from mesh.extensions.gateway.backends.part_stream import PartStream
-from mesh.extensions.gateway.base.values import NoParameter
-from mesh.messaging.content.part import Part
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY
+from gossamer.mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
+from gossamer.mesh.extensions.gateway.backends.part_stream import PartStream
+from gossamer.mesh.extensions.gateway.base.values import NoParameter
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.transport.tasks import cancel_and_wait
 
 INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})
 QUESTION_IN_TASK = (

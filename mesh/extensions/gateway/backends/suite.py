@@ -20,11 +20,11 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Turn
-from mesh.extensions.gateway.backends.remote import Remote
-from mesh.messaging.content.part import Part
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Turn
+from gossamer.mesh.extensions.gateway.backends.remote import Remote
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.transport.tasks import cancel_and_wait
 
 PARTNER = "partner"
 

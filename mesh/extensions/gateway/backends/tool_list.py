@@ -8,8 +8,13 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.agents.records import CAPABILITIES_MAX, DESCRIPTION_CHARS_MAX, TITLE_CHARS_MAX, WORD_CHARS_MAX
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.agents.records import (
+    CAPABILITIES_MAX,
+    DESCRIPTION_CHARS_MAX,
+    TITLE_CHARS_MAX,
+    WORD_CHARS_MAX,
+)
 
 SHORT_CHARS_MAX = 200  # length of a description in a list that would not fit otherwise
 DEPTH_MAX = 28  # nesting depth of a schema: a shared value has 32 levels, of which the directory takes 4

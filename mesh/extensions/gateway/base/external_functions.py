@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
-from mesh.extensions.agents.agent import Agent, Function
-from mesh.extensions.agents.call import Call
-from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.agents.records import DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX, Capability
+from gossamer.mesh.extensions.agents.agent import Agent, Function
+from gossamer.mesh.extensions.agents.call import Call
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.agents.records import DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX, Capability
 
 TIMEOUT_S = 86400.0  # only a last bound: the caller's timeout ends a call
 

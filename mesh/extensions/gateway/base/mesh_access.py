@@ -9,28 +9,28 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 
-from crdt.typed.schema_reader import Schema
-from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import AgentRecord, Capability
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.base.schemas import any_result
-from mesh.extensions.gateway.base.task_owners import VIA, Origin, Scope, origin_in
-from mesh.extensions.gateway.base.values import is_raw, to_arguments, with_parts
-from mesh.extensions.records.members import COPIES
-from mesh.extensions.tasks.api.firm_handle import FirmHandle
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.messaging.content.part import Part
-from mesh.trust.policy import Need
-from mesh.trust.statements import Kind
+from gossamer.crdt.typed.schema_reader import Schema
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.records import AgentRecord, Capability
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.gateway.base.schemas import any_result
+from gossamer.mesh.extensions.gateway.base.task_owners import VIA, Origin, Scope, origin_in
+from gossamer.mesh.extensions.gateway.base.values import is_raw, to_arguments, with_parts
+from gossamer.mesh.extensions.records.members import COPIES
+from gossamer.mesh.extensions.tasks.api.firm_handle import FirmHandle
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.mesh.messaging.content.part import Part
+from gossamer.mesh.trust.policy import Need
+from gossamer.mesh.trust.statements import Kind
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
-    from mesh.extensions.tasks.engine import Engine
-    from mesh.extensions.tasks.store.listing import TaskList
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.engine import Engine
+    from gossamer.mesh.extensions.tasks.store.listing import TaskList
 
 log = escaping_logger("gossamer.gateway")
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crdt.typed.schema_reader import DEFS, Schema, definitions_of, options_of, rewritten, takes, target_of
-from mesh.messaging.content.part import Part
+from gossamer.crdt.typed.schema_reader import DEFS, Schema, definitions_of, options_of, rewritten, takes, target_of
+from gossamer.mesh.messaging.content.part import Part
 
 # RFC 3339 has no time without a zone, and no duration that is negative or has a fraction. Some clients check that.
 _NARROW_FORMATS = ("date-time", "time", "duration")

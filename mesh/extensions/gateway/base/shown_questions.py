@@ -10,10 +10,10 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from mesh.base.errors import MeshError
+from gossamer.mesh.base.errors import MeshError
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.api.handle import TaskHandle
+    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 NOTED_MAX = 500  # questions of one task, which take half the space for notes; later ones count as shown
 

@@ -15,12 +15,12 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed.plain import plain
-from crdt.typed.schema_reader import Schema, choices_of, is_untyped, items_of, kinds_of, options_of, takes
-from mesh.extensions.agents.large_values import pack
-from mesh.extensions.gateway.base.schemas import is_bytes, is_part
-from mesh.messaging.content.part import Part, is_parts
-from mesh.transport.errors import ValueRefused
+from gossamer.crdt.typed.plain import plain
+from gossamer.crdt.typed.schema_reader import Schema, choices_of, is_untyped, items_of, kinds_of, options_of, takes
+from gossamer.mesh.extensions.agents.large_values import pack
+from gossamer.mesh.extensions.gateway.base.schemas import is_bytes, is_part
+from gossamer.mesh.messaging.content.part import Part, is_parts
+from gossamer.transport.errors import ValueRefused
 
 PART_FIELDS = frozenset(Part.__struct_fields__)
 RAW = "$a2a"  # the key of a value that carries an event of an ``AgentExecutor``

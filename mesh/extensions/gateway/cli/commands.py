@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from mesh.cli.config.command import MemberCommand, config_options
-from mesh.cli.input.options import PathName, client_of, command, invite_option, log_format_option, node_options
-from mesh.cli.process.plugin import options_of
-from mesh.extensions.consensus.cli.use import ConsensusPlugin
-from mesh.extensions.gateway.cli.plugin import GatewayPlugin
+from gossamer.mesh.cli.config.command import MemberCommand, config_options
+from gossamer.mesh.cli.input.options import PathName, client_of, command, invite_option, log_format_option, node_options
+from gossamer.mesh.cli.process.plugin import options_of
+from gossamer.mesh.extensions.consensus.cli.use import ConsensusPlugin
+from gossamer.mesh.extensions.gateway.cli.plugin import GatewayPlugin
 
 
 @command(cls=MemberCommand)
@@ -33,9 +33,9 @@ def gateway(
     It joins through the node that runs here, as a member with the name NODE-gateway. It continues when that node stops,
     and can be stopped and started without it.
     """
-    from mesh.cli.output.logs import show_logs
-    from mesh.control.errors import NoNode
-    from mesh.extensions.gateway.cli.member import last_invitation, main
+    from gossamer.mesh.cli.output.logs import show_logs
+    from gossamer.mesh.control.errors import NoNode
+    from gossamer.mesh.extensions.gateway.cli.member import last_invitation, main
 
     if log_format == "json":
         show_logs(None, log_format)

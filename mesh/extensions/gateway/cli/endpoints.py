@@ -9,14 +9,15 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from mesh import Node
-from mesh.base.extensions import entry_points, load
-from mesh.control.errors import ControlError, Misused
-from mesh.extensions.http.limits import Limits
+from gossamer.mesh.base.extensions import entry_points, load
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.extensions.http.limits import Limits
+from gossamer.mesh.node import Node
 
 if TYPE_CHECKING:
-    from mesh.extensions.gateway.http.endpoint import Endpoint
-    from mesh.extensions.http.tls import Tls
+    from gossamer.mesh.extensions.gateway.http.endpoint import Endpoint
+    from gossamer.mesh.extensions.http.tls import Tls
 
 AS_TYPED = {
     "give tokens or client certificates, or pass no_auth=True": (
@@ -57,7 +58,7 @@ class Gateways:
             return self.tokens
         if self.tokens is not None:
             raise Misused("--tokens and --oidc cannot be combined", "give one of them")
-        from mesh.extensions.gateway.http.oidc import Oidc
+        from gossamer.mesh.extensions.gateway.http.oidc import Oidc
 
         try:
             return Oidc(self.oidc, self.audience)
@@ -71,7 +72,7 @@ class Gateways:
             if self.tls_key or self.client_ca:
                 raise Misused("--tls-key and --client-ca need --tls-cert", "see gossamer up --help")
             return None
-        from mesh.extensions.http.tls import Tls
+        from gossamer.mesh.extensions.http.tls import Tls
 
         try:
             return Tls(self.tls_cert, self.tls_key, clients=self.client_ca)
@@ -115,7 +116,7 @@ def load_gateway(kind: str) -> Any:
     try:
         return load(kind, entry_points("gateway")[kind])
     except ImportError as lacking:
-        if (lacking.name or "").partition(".")[0] in ("mesh", "gossamer"):
+        if is_own_code(lacking.name):
             raise
         remedy = f"run pip install '.[{kind}]' in the gossamer checkout"
         raise ControlError(f"the package {lacking.name} is not installed", remedy) from None

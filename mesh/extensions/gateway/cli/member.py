@@ -10,21 +10,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from mesh import MembersMissing
-from mesh.base.escaping import escape
-from mesh.cli.config.settings import DEFAULTS, Settings
-from mesh.cli.output.printer import EventLines, complain
-from mesh.cli.process.beside import check_invited, listen_address
-from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.cli.process.up import main as run_until_left
-from mesh.cli.process.up import open_servers, print_urls, start_node, stop_node, surface
-from mesh.cli.process.up_options import UpOptions
-from mesh.control import data_directories
-from mesh.control.connection import is_running, running
-from mesh.control.errors import ControlError, Misused
-from mesh.extensions.gateway.cli.endpoints import Gateways
-from mesh.extensions.gateway.cli.plugin import GatewayPlugin
+from gossamer.mesh.base.errors import MembersMissing
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.config.settings import DEFAULTS, Settings
+from gossamer.mesh.cli.output.printer import EventLines, complain
+from gossamer.mesh.cli.process.beside import check_invited, listen_address
+from gossamer.mesh.cli.process.service import report_ready, report_stopping
+from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
+from gossamer.mesh.cli.process.up import main as run_until_left
+from gossamer.mesh.cli.process.up import open_servers, print_urls, start_node, stop_node, surface
+from gossamer.mesh.cli.process.up_options import UpOptions
+from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.connection import is_running, running
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.extensions.gateway.cli.endpoints import Gateways
+from gossamer.mesh.extensions.gateway.cli.plugin import GatewayPlugin
 
 JOIN_S = 30.0
 INVITATION = "invitation.json"  # in the gateway's data directory. It names the secret file, and has no secret

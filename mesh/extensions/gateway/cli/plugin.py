@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.base.extensions import entry_points
-from mesh.cli.input.options import PathName, ServerOption
-from mesh.cli.process.plugin import Plugin
+from gossamer.mesh.base.extensions import entry_points
+from gossamer.mesh.cli.input.options import PathName, ServerOption
+from gossamer.mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from mesh import Node
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.node import Node
 
 
 KINDS = entry_points("gateway")  # the class of each protocol's server
@@ -75,19 +75,19 @@ class GatewayPlugin(Plugin):
     )  # fmt: skip
 
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
-        from mesh.extensions.gateway.cli.endpoints import Gateways
+        from gossamer.mesh.extensions.gateway.cli.endpoints import Gateways
 
         self._gateways = Gateways.read(given)
         self._limits = options.settings["gateway"]
         return options
 
     def check(self, options: UpOptions, name: str, data: Path) -> None:
-        from mesh.extensions.gateway.cli.endpoints import prepare
+        from gossamer.mesh.extensions.gateway.cli.endpoints import prepare
 
         prepare(self._gateways, self._limits)
 
     async def prepare(self, until_exit: AsyncExitStack) -> None:
-        from mesh.extensions.gateway.cli.endpoints import prepare
+        from gossamer.mesh.extensions.gateway.cli.endpoints import prepare
 
         self._open = prepare(self._gateways, self._limits)
 

@@ -12,19 +12,19 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import urlsplit
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
-from mesh.extensions.gateway.http.open_requests import OpenRequests
-from mesh.extensions.gateway.http.outbound import Outbound
-from mesh.extensions.gateway.http.request_spans import traced
-from mesh.extensions.gateway.http.server import address_of, listen, serving
-from mesh.extensions.http.admission import Admission, Limits
-from mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens
-from mesh.extensions.http.proxies import Proxies, PublicAddress
-from mesh.extensions.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
-from mesh.extensions.http.tls import Certificates, Tls
-from mesh.messaging.content.spans import outside_spans
-from mesh.transport.address import is_loopback, read_address, split_address
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.gateway.http.open_requests import OpenRequests
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound
+from gossamer.mesh.extensions.gateway.http.request_spans import traced
+from gossamer.mesh.extensions.gateway.http.server import address_of, listen, serving
+from gossamer.mesh.extensions.http.admission import Admission, Limits
+from gossamer.mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens
+from gossamer.mesh.extensions.http.proxies import Proxies, PublicAddress
+from gossamer.mesh.extensions.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
+from gossamer.mesh.extensions.http.tls import Certificates, Tls
+from gossamer.mesh.messaging.content.spans import outside_spans
+from gossamer.transport.address import is_loopback, read_address, split_address
 
 log = escaping_logger("gossamer.gateway")
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import jwt
 
-from mesh.extensions.gateway.http.provider_keys import Key, ProviderKeys, is_protected, is_same_issuer
-from mesh.extensions.http.callers import Caller, IssuedTokens, bearer_token
-from mesh.extensions.http.refusal_log import RefusalLog
+from gossamer.mesh.extensions.gateway.http.provider_keys import Key, ProviderKeys, is_protected, is_same_issuer
+from gossamer.mesh.extensions.http.callers import Caller, IssuedTokens, bearer_token
+from gossamer.mesh.extensions.http.refusal_log import RefusalLog
 
 ALGORITHMS = ("EdDSA", *(f"{kind}{bits}" for kind in ("ES", "PS", "RS") for bits in (256, 384, 512)))  # no shared keys
 LEEWAY_S = 30.0  # how far the provider's clock may differ from this machine's

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mesh.core.extension import Context, Extension
-from mesh.core.metrics import EMPTY, Fill
-from mesh.extensions.http.admission import Admission
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.metrics import EMPTY, Fill
+from gossamer.mesh.extensions.http.admission import Admission
 
 
 class OpenRequests(Extension):

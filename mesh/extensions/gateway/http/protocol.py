@@ -13,7 +13,7 @@ import h11
 from cryptography.x509 import load_der_x509_certificate
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from mesh.extensions.http.tls import CLIENT, name_in
+from gossamer.mesh.extensions.http.tls import CLIENT, name_in
 
 HEADERS_BYTES_MAX = 1 << 20  # as in Go's server; the tokens of a sign-on proxy can exceed h11's default of 16 KiB
 EMPTY_LINES = re.compile(rb"[\r\n]{1,16}")

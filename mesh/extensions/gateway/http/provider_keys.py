@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from mesh.base.loggers import escaping_logger
-from mesh.transport.address import is_loopback
-from mesh.transport.backoff import Backoff
-from mesh.transport.tasks import start_later
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.transport.address import is_loopback
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.tasks import start_later
 
 REFRESH_S = 60.0  # older keys are fetched again, in the background
 STALE_S = 300.0  # with older keys, as after a quiet time, a request waits ``STALE_WAIT_S`` for that fetch

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from mesh.core.extension import Context, Extension
-from mesh.core.node import CoreNode
-from mesh.extensions.http.request_checks import App, Receive, Scope, Send
-from mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.http.request_checks import App, Receive, Scope, Send
+from gossamer.mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans
 
 PATH_CHARS_MAX = 200
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})

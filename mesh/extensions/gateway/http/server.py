@@ -10,14 +10,14 @@ from typing import Any
 
 import uvicorn
 
-from mesh.extensions.gateway.base.stopping import OPEN_S
-from mesh.extensions.gateway.http.protocol import HttpProtocol
-from mesh.extensions.http.request_checks import App
-from mesh.extensions.http.tls import Tls
-from mesh.transport.address import join_address, split_address
-from mesh.transport.runtime.process_forks import hold
-from mesh.transport.system.network import allow_restart, keep_accepting
-from mesh.transport.tasks import cancel_and_wait
+from gossamer.mesh.extensions.gateway.base.stopping import OPEN_S
+from gossamer.mesh.extensions.gateway.http.protocol import HttpProtocol
+from gossamer.mesh.extensions.http.request_checks import App
+from gossamer.mesh.extensions.http.tls import Tls
+from gossamer.transport.address import join_address, split_address
+from gossamer.transport.runtime.process_forks import hold
+from gossamer.transport.system.network import allow_restart, keep_accepting
+from gossamer.transport.tasks import cancel_and_wait
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
 

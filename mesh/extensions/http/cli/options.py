@@ -9,13 +9,13 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from mesh.cli.output.printer import complain
-from mesh.control.errors import ControlError, Misused
-from mesh.transport.address import is_loopback, read_address
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.transport.address import is_loopback, read_address
 
 if TYPE_CHECKING:
-    from mesh.extensions.http.access import Access
-    from mesh.extensions.http.admission import Limits
+    from gossamer.mesh.extensions.http.access import Access
+    from gossamer.mesh.extensions.http.admission import Limits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,8 +68,8 @@ async def listening(
 
 def read_access(options: ServerOptions, address: str, limits: Limits) -> Access:
     """Read the files of tokens and certificates. Raises ``ControlError``."""
-    from mesh.extensions.http.access import Access, Unprotected
-    from mesh.extensions.http.tls import Tls
+    from gossamer.mesh.extensions.http.access import Access, Unprotected
+    from gossamer.mesh.extensions.http.tls import Tls
 
     option = options.option
     if options.tls_cert is None and (options.tls_key or options.client_ca):

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from mesh.cli.input.options import PathName, client_of, command
-from mesh.cli.output.printer import complain
-from mesh.control.errors import ControlError
+from gossamer.mesh.cli.input.options import PathName, client_of, command
+from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.control.errors import ControlError
 
 
 @command()
@@ -33,11 +33,11 @@ def mcp(namespace: str, data: Path | None, mesh: str | None) -> None:
 
 async def serve_stdio(data: Path, namespace: str) -> None:
     """Answer an MCP client on standard input and output, with the agents that the node of ``data`` knows."""
-    from mesh.extensions.gateway.cli.endpoints import load_gateway
+    from gossamer.mesh.extensions.gateway.cli.endpoints import load_gateway
 
     load_gateway("mcp")  # names the extra, if that is missing
-    from mesh.extensions.mcp.cli.node_access import ControlAccess
-    from mesh.extensions.mcp.server import ToolServer
+    from gossamer.mesh.extensions.mcp.cli.node_access import ControlAccess
+    from gossamer.mesh.extensions.mcp.server import ToolServer
 
     logging.getLogger("mcp").setLevel(logging.ERROR)
     log = logging.getLogger("gossamer.gateway")  # clients keep standard error, so the ids of tasks outlast this process

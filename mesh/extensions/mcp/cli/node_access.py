@@ -11,15 +11,15 @@ from typing import Any, Self
 
 import msgspec
 
-from mesh.control.async_client import AsyncClient
-from mesh.extensions.agents.records import Capability
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
-from mesh.extensions.gateway.base.values import with_parts
-from mesh.extensions.mcp.tool_access import Question, TaskInfo
-from mesh.extensions.tasks.cli.task_details import open_questions
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.extensions.agents.records import Capability
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
+from gossamer.mesh.extensions.gateway.base.values import with_parts
+from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo
+from gossamer.mesh.extensions.tasks.cli.task_details import open_questions
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.transport.bounded_dict import BoundedDict
 
 SHOWN_MAX = 1000  # tasks whose last shown question is remembered; the oldest is forgotten
 

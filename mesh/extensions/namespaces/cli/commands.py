@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from mesh.base.own_names import RESERVED_NAMESPACES
-from mesh.cli.commands.admin import Revoker, administer, key_option, read_trust
-from mesh.cli.input.group import Command
-from mesh.cli.input.options import join_options, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import ControlError
+from gossamer.mesh.base.own_names import RESERVED_NAMESPACES
+from gossamer.mesh.cli.commands.admin import Revoker, administer, key_option, read_trust
+from gossamer.mesh.cli.input.group import Command
+from gossamer.mesh.cli.input.options import join_options, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.errors import ControlError
 
 if TYPE_CHECKING:
-    from mesh.trust.trust import Trust
+    from gossamer.mesh.trust.trust import Trust
 
 
 NAME_BYTES_MAX = 64  # so that the names of its own spaces and stores fit
@@ -26,7 +26,7 @@ namespace.command_class = Command
 
 
 def _show(trust: Trust, names: list[str], as_json: bool) -> None:
-    from mesh.trust.statements import Grant
+    from gossamer.mesh.trust.statements import Grant
 
     granted = {each.statement.name for each in trust.held.values() if isinstance(each.statement, Grant)}
     known = [*map(trust.named, sorted(granted | {each.name for each in trust.invitees.values()}))]
@@ -50,8 +50,8 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
     Only nodes with the role admin, and those with `gossamer grant give MEMBER --namespace NAME`, receive its data from
     now on. What members have received before stays on their disks.
     """
-    from mesh.cli.input.key_files import read_key
-    from mesh.trust.statements import Privacy
+    from gossamer.mesh.cli.input.key_files import read_key
+    from gossamer.mesh.trust.statements import Privacy
 
     if name in RESERVED_NAMESPACES:
         raise click.BadParameter(f"all members need access to {name!r}: choose another name", param_hint="NAME")

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
-from mesh.cli.output.printer import Output
-from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals
-from mesh.extensions.http.cli.options import ServerOptions, listening, read_access
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.process.service import report_ready, report_stopping
+from gossamer.mesh.cli.process.stopping import handle_signals
+from gossamer.mesh.extensions.http.cli.options import ServerOptions, listening, read_access
 
 if TYPE_CHECKING:
-    from mesh.extensions.observe.web.api import Action
+    from gossamer.mesh.extensions.observe.web.api import Action
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,9 +37,9 @@ async def open_page(
     if (address := options.address) is None:
         yield None
         return
-    from mesh.extensions.http.access import LIMITS
-    from mesh.extensions.observe.web.api import Api
-    from mesh.extensions.observe.web.server import serving
+    from gossamer.mesh.extensions.http.access import LIMITS
+    from gossamer.mesh.extensions.observe.web.api import Api
+    from gossamer.mesh.extensions.observe.web.server import serving
 
     access = read_access(options, address, LIMITS)
     server = serving(address, access, Api(locate, may_write=options.write, actions=actions))

@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from mesh.base.escaping import escape
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output, complain
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
 
 BAR_CHARS = 24
 NAME_CHARS_MAX = 60  # a longer line moves its own columns only
@@ -56,7 +56,7 @@ def tree_lines(answer: dict[str, Any]) -> Iterator[str]:
     """A heading, and a line for each span: its place in the tree, node, duration, place in time, and error."""
     import msgspec
 
-    from mesh.base.span_tree import OPEN, TASK_ID, SpanRecord, walk
+    from gossamer.mesh.base.span_tree import OPEN, TASK_ID, SpanRecord, walk
 
     rows = [*walk(msgspec.convert(answer["spans"], list[SpanRecord]))]
     began = min(each.start_ns for _, each in rows)

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.input.options import PathName, ServerOption, client_of, command, node_options
-from mesh.cli.process.plugin import Plugin, with_options
+from gossamer.mesh.cli.input.options import PathName, ServerOption, client_of, command, node_options
+from gossamer.mesh.cli.process.plugin import Plugin, with_options
 
 if TYPE_CHECKING:
     from contextlib import AsyncExitStack
 
-    from mesh import Node
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.node import Node
 
 ADDRESS = "127.0.0.1:8088"
 
@@ -56,8 +56,8 @@ class WebPlugin(Plugin):
     options = _web_options(is_alone=False)
 
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
-        from mesh.extensions.observe.cli.page import WebOptions
-        from mesh.extensions.observe.web.own_node import OwnNode
+        from gossamer.mesh.extensions.observe.cli.page import WebOptions
+        from gossamer.mesh.extensions.observe.web.own_node import OwnNode
 
         self._page = WebOptions.read(given)
         self._own = OwnNode()
@@ -65,13 +65,13 @@ class WebPlugin(Plugin):
 
     def check(self, options: UpOptions, name: str, data: Path) -> None:
         if self._page.address is not None:
-            from mesh.extensions.http.access import LIMITS
-            from mesh.extensions.http.cli.options import read_access
+            from gossamer.mesh.extensions.http.access import LIMITS
+            from gossamer.mesh.extensions.http.cli.options import read_access
 
             read_access(self._page, self._page.address, LIMITS)
 
     async def prepare(self, until_exit: AsyncExitStack) -> None:
-        from mesh.extensions.observe.cli.page import open_page
+        from gossamer.mesh.extensions.observe.cli.page import open_page
 
         self._url = await until_exit.enter_async_context(open_page(self._page, self._own))
 
@@ -99,8 +99,8 @@ def web(data: Path | None, mesh: str | None, as_json: bool, **options: Any) -> N
     """
     import asyncio
 
-    from mesh.cli.output.printer import Output
-    from mesh.extensions.observe.cli.page import WebOptions, serve_beside
+    from gossamer.mesh.cli.output.printer import Output
+    from gossamer.mesh.extensions.observe.cli.page import WebOptions, serve_beside
 
     with client_of(data, mesh, is_any=True) as client:
         folder = client.data

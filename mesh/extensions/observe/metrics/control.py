@@ -10,13 +10,13 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta
 
-from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlQuery
-from mesh.core.extension import Context, Peer
-from mesh.core.metrics import SERIES_MAX
-from mesh.core.node import CoreNode
-from mesh.extensions.observe.metrics.extension import AGENTS, HISTORY, MetricsExtension
-from mesh.extensions.observe.metrics.history import POINTS_MAX, STEP_S
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.control_request import ControlQuery
+from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.core.metrics import SERIES_MAX
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.observe.metrics.extension import AGENTS, HISTORY, MetricsExtension
+from gossamer.mesh.extensions.observe.metrics.history import POINTS_MAX, STEP_S
 
 ANSWER_S = 2.0  # a member that takes longer is listed as missing
 ALL_ANSWERS_S = 5.0  # and so are all that have not answered by then

@@ -11,7 +11,7 @@ from prometheus_client.core import Metric as Family
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from mesh.core.metrics import Metric, Metrics
+from gossamer.mesh.core.metrics import Metric, Metrics
 
 PREFIX = "gossamer_"
 

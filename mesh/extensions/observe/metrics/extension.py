@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.base.version import own_version
-from mesh.core.extension import Context, Extension
-from mesh.core.metrics import Labels, Metrics
-from mesh.extensions.observe.metrics.history import POINTS_MAX, STEP_S, History
-from mesh.extensions.observe.metrics.reading import read_figures
-from mesh.messaging.content.received import Request
-from mesh.transport.base import Timer
-from mesh.transport.upkeep import UpkeepCall
+from gossamer.mesh.base.version import own_version
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.metrics import Labels, Metrics
+from gossamer.mesh.extensions.observe.metrics.history import POINTS_MAX, STEP_S, History
+from gossamer.mesh.extensions.observe.metrics.reading import read_figures
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.base import Timer
+from gossamer.transport.upkeep import UpkeepCall
 
 HISTORY = "mesh/metrics/history"
 AGENTS = "mesh/metrics/agents"
@@ -20,7 +20,7 @@ AGENTS = "mesh/metrics/agents"
 class MetricsExtension(Extension):
     """Reads what the node and the other extensions have declared."""
 
-    control = ("mesh.extensions.observe.metrics.control",)
+    control = ("gossamer.mesh.extensions.observe.metrics.control",)
 
     def __init__(self) -> None:
         self._version = ""
@@ -69,7 +69,7 @@ class MetricsExtension(Extension):
 
     def text(self) -> str:
         """See ``Node.metrics``."""
-        from mesh.extensions.observe.metrics.exposition import prometheus_text
+        from gossamer.mesh.extensions.observe.metrics.exposition import prometheus_text
 
         return prometheus_text(self.context.metrics, self.context.rights.may_see)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.core.metrics import Metrics
-from mesh.extensions.observe.metrics.history import Reading
+from gossamer.mesh.core.metrics import Metrics
+from gossamer.mesh.extensions.observe.metrics.history import Reading
 
 
 def read_figures(metrics: Metrics) -> Reading:

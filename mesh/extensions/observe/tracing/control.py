@@ -10,15 +10,15 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from mesh.base.errors import MeshError
-from mesh.base.extensions import entry_points, load
-from mesh.base.span_tree import Report, SpanRecord, joined
-from mesh.core.control_request import ControlQuery, Name, NotSo
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.extensions.observe.tracing.extension import LATEST, LISTED_MAX, SPANS, TracingExtension
-from mesh.messaging.content.spans import LEFT_OUT, Parent
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.extensions import entry_points, load
+from gossamer.mesh.base.span_tree import Report, SpanRecord, joined
+from gossamer.mesh.core.control_request import ControlQuery, Name, NotSo
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.observe.tracing.extension import LATEST, LISTED_MAX, SPANS, TracingExtension
+from gossamer.mesh.messaging.content.spans import LEFT_OUT, Parent
+from gossamer.transport.identity import NodeId
 
 ANSWER_S = 3.0  # timeout for all members together
 ASKED_MAX = 64  # members queried at a time

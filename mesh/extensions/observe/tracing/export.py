@@ -13,11 +13,11 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.span_tree import STATE
-from mesh.core.extension import Context
-from mesh.extensions.observe.tracing.reports import attributes_of, kind_of
-from mesh.messaging.content.spans import ACTIVE, Span, name_of, valid
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.span_tree import STATE
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.observe.tracing.reports import attributes_of, kind_of
+from gossamer.mesh.messaging.content.spans import ACTIVE, Span, name_of, valid
 
 log = escaping_logger("gossamer.traces")
 
@@ -109,7 +109,7 @@ def open_export(context: Context, *, is_configured: bool) -> Export | None:
         return Export(context, provider)
     if not is_configured:
         return None
-    from mesh.extensions.observe.tracing.pipeline import Pipeline
+    from gossamer.mesh.extensions.observe.tracing.pipeline import Pipeline
 
     pipeline = Pipeline(str(context.id))
     return Export(context, pipeline.provider, pipeline.close)

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context, Extension
-from mesh.messaging.content.received import Request
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.extensions.observe.tracing.export import Export
+    from gossamer.mesh.extensions.observe.tracing.export import Export
 
 SPANS = "mesh/traces/spans"
 LATEST = "mesh/traces/latest"
@@ -26,7 +26,7 @@ log = escaping_logger("gossamer.traces")
 class TracingExtension(Extension):
     """OpenTelemetry is imported only if a variable asks for an export, or the application has imported its SDK."""
 
-    control = ("mesh.extensions.observe.tracing.control",)
+    control = ("gossamer.mesh.extensions.observe.tracing.control",)
     _export: Export | None = None
 
     def open(self, context: Context) -> None:
@@ -36,7 +36,7 @@ class TracingExtension(Extension):
         wanted = _variable("OTEL_TRACES_EXPORTER") != "none" and any(map(_variable, SWITCHES))
         if (wanted or "opentelemetry.sdk.trace" in sys.modules) and not _is_disabled() and not context.is_simulated:
             try:
-                from mesh.extensions.observe.tracing.export import open_export
+                from gossamer.mesh.extensions.observe.tracing.export import open_export
 
                 context.spans.exporter = self._export = open_export(context, is_configured=wanted)
             except ImportError as missing:
@@ -52,13 +52,13 @@ class TracingExtension(Extension):
         super().close()
 
     async def _on_spans(self, request: Request[str]) -> Any:
-        from mesh.extensions.observe.tracing.reports import spans_of
+        from gossamer.mesh.extensions.observe.tracing.reports import spans_of
 
         self.context.rights.require_clearance(request.sender)
         return msgspec.to_builtins(spans_of(self.context, request.body))
 
     async def _on_latest(self, request: Request[tuple[int, bool]]) -> Any:
-        from mesh.extensions.observe.tracing.reports import latest
+        from gossamer.mesh.extensions.observe.tracing.reports import latest
 
         self.context.rights.require_clearance(request.sender)
         count, has_failed = request.body

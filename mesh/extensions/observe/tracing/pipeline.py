@@ -18,7 +18,7 @@ from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.loggers import escaping_logger
 
 FLUSH_S = 1.0  # the exit of the process waits this long for the last spans; a guess, above a handshake across the world
 OTLP = {"http/protobuf": "otlp_proto_http", "grpc": "otlp_proto_grpc"}

@@ -8,10 +8,10 @@ from itertools import islice
 
 import msgspec
 
-from mesh.base.span_tree import OPEN, TASK_ID, Report, SpanRecord
-from mesh.core.extension import Context
-from mesh.messaging.content.spans import Span, name_of, valid
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.span_tree import OPEN, TASK_ID, Report, SpanRecord
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.messaging.content.spans import Span, name_of, valid
+from gossamer.transport.identity import NodeId
 
 SEARCHED_MAX = 5000  # spans, for a list of the latest traces: about 10 ms
 REPORT_BYTES_MAX = 200_000  # fits one message, and holds about 700 spans

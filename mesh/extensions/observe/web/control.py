@@ -7,16 +7,16 @@ import heapq
 from dataclasses import asdict
 from typing import Any
 
-from mesh.base.excerpts import PREVIEW_CHARS, excerpt
-from mesh.base.extensions import entry_points, load
-from mesh.control.node_requests import Explain, Members, Status
-from mesh.control.state_requests import Key, SpaceQuery
-from mesh.core.control_request import ControlQuery, ControlRequest, Limit, NotSo
-from mesh.core.diagnosis import diagnose
-from mesh.core.extension import UNREACHED
-from mesh.core.node import CoreNode
-from mesh.extensions.observe.web.extension import WebExtension
-from mesh.state.space import Space
+from gossamer.mesh.base.excerpts import PREVIEW_CHARS, excerpt
+from gossamer.mesh.base.extensions import entry_points, load
+from gossamer.mesh.control.node_requests import Explain, Members, Status
+from gossamer.mesh.control.state_requests import Key, SpaceQuery
+from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, Limit, NotSo
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.core.extension import UNREACHED
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.observe.web.extension import WebExtension
+from gossamer.mesh.state.space import Space
 
 # Measuring a space blocks the node for up to 20 µs an operation. One with more operations than this is
 # measured only on request.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from mesh.core.extension import Context, Extension
-from mesh.messaging.content.received import Request
+from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.extensions.observe.web.survey import Survey
+    from gossamer.mesh.extensions.observe.web.survey import Survey
 
 LINKS = "mesh/links"  # a request to a member: its ``Report``
 
@@ -16,7 +16,7 @@ LINKS = "mesh/links"  # a request to a member: its ``Report``
 class WebExtension(Extension):
     """Reports this node's links, and collects those of the others."""
 
-    control = ("mesh.extensions.observe.web.control", "mesh.extensions.observe.web.table_views")
+    control = ("gossamer.mesh.extensions.observe.web.control", "gossamer.mesh.extensions.observe.web.table_views")
 
     def __init__(self) -> None:
         self._survey: Survey | None = None
@@ -30,7 +30,7 @@ class WebExtension(Extension):
     def survey(self) -> Survey:
         """The survey of the running node."""
         if self._survey is None:
-            from mesh.extensions.observe.web.survey import Survey
+            from gossamer.mesh.extensions.observe.web.survey import Survey
 
             self._survey = Survey(self.context, LINKS)
         return self._survey

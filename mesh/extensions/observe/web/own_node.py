@@ -6,8 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from mesh.base.errors import Closed
-from mesh.control.errors import NoNode
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.control.errors import NoNode
 
 
 class OwnNode:

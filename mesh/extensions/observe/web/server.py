@@ -9,13 +9,13 @@ from pathlib import Path
 
 from aiohttp import web
 
-from mesh.control import errors
-from mesh.control.socket_session import REQUEST_BYTES_MAX
-from mesh.extensions.http.access import Access, Audience
-from mesh.extensions.http.admission import Refused
-from mesh.extensions.http.server import serving_app
-from mesh.extensions.observe.web import json_values, typed_values
-from mesh.extensions.observe.web.api import Api
+from gossamer.mesh.control import errors
+from gossamer.mesh.control.socket_session import REQUEST_BYTES_MAX
+from gossamer.mesh.extensions.http.access import Access, Audience
+from gossamer.mesh.extensions.http.admission import Refused
+from gossamer.mesh.extensions.http.server import serving_app
+from gossamer.mesh.extensions.observe.web import json_values, typed_values
+from gossamer.mesh.extensions.observe.web.api import Api
 
 STATIC = Path(__file__).with_name("static")
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}

@@ -9,14 +9,14 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.base.waits import wait_for_event
-from mesh.control.extension import ClientsExtension
-from mesh.core.extension import Context
-from mesh.core.member_health import health
-from mesh.extensions.observe.web.topology import REPORTED_MAX, Report, picture
-from mesh.transport.identity import NodeId
-from mesh.trust.trust import Trust
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.member_health import health
+from gossamer.mesh.extensions.observe.web.topology import REPORTED_MAX, Report, picture
+from gossamer.mesh.trust.trust import Trust
+from gossamer.transport.identity import NodeId
 
 ANSWER_S = 3.0  # a member that takes longer is shown as one that does not report
 STALE_S = 10.0  # reports that were due this long ago are dropped, since no page was open

@@ -11,23 +11,23 @@ from typing import Any
 
 import msgspec
 
-from crdt import Document
-from crdt.core.marks import DEFAULT_MARKS
-from crdt.tables.cells import cell_of
-from crdt.tables.flat import plain_records
-from crdt.tables.model import Model
-from crdt.tables.outline import outline_of
-from crdt.tables.reading import ABSENT, ids_in
-from crdt.tables.sql_tables import TableModel, columns_of
-from crdt.types.map import MapStore
-from mesh.base.excerpts import MORE, excerpt
-from mesh.control.sql_answer import SqlAnswer
-from mesh.control.sql_requests import SqlQuery, stored_tables
-from mesh.control.state_requests import Key, SpaceQuery
-from mesh.core.control_request import Limit
-from mesh.core.node import CoreNode
-from mesh.extensions.observe.web.control import existing_space
-from mesh.extensions.observe.web.json_values import as_line
+from gossamer.crdt import Document
+from gossamer.crdt.core.marks import DEFAULT_MARKS
+from gossamer.crdt.tables.cells import cell_of
+from gossamer.crdt.tables.flat import plain_records
+from gossamer.crdt.tables.model import Model
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.reading import ABSENT, ids_in
+from gossamer.crdt.tables.sql_tables import TableModel, columns_of
+from gossamer.crdt.types.map import MapStore
+from gossamer.mesh.base.excerpts import MORE, excerpt
+from gossamer.mesh.control.sql_answer import SqlAnswer
+from gossamer.mesh.control.sql_requests import SqlQuery, stored_tables
+from gossamer.mesh.control.state_requests import Key, SpaceQuery
+from gossamer.mesh.core.control_request import Limit
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.observe.web.control import existing_space
+from gossamer.mesh.extensions.observe.web.json_values import as_line
 
 CELL_CHARS = 300
 COLUMNS_MAX = 60

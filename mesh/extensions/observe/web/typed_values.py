@@ -11,7 +11,7 @@ import json
 import math
 from typing import Any
 
-from mesh.extensions.http.numbers import Written, with_integers
+from gossamer.mesh.extensions.http.numbers import Written, with_integers
 
 
 def loads(text: str | bytes) -> Any:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 
 class FirmHandle(TaskHandle):

@@ -13,17 +13,17 @@ from typing import Any, Generic, Literal, Protocol, TypeAlias, TypeVar, overload
 
 from msgspec import Raw
 
-from mesh.base.durations import seconds
-from mesh.base.errors import Closed, MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.base.type_variables import Result
-from mesh.core.extension import Spawn
-from mesh.extensions.agents.results import as_type
-from mesh.extensions.agents.waiting import without_slot
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.advice import advice_on, failed_once
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.base.durations import seconds
+from gossamer.mesh.base.errors import Closed, MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.core.extension import Spawn
+from gossamer.mesh.extensions.agents.results import as_type
+from gossamer.mesh.extensions.agents.waiting import without_slot
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.advice import advice_on, failed_once
+from gossamer.mesh.extensions.tasks.journal.entries import (
     Accepted,
     Answered,
     Command,
@@ -32,18 +32,18 @@ from mesh.extensions.tasks.journal.entries import (
     Signaled,
     with_stored,
 )
-from mesh.extensions.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnfitValue, UnknownTask
-from mesh.extensions.tasks.journal.event_cursor import EventCursor
-from mesh.extensions.tasks.journal.head import State
-from mesh.extensions.tasks.journal.history import History, Journals
-from mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
-from mesh.extensions.tasks.journal.interface import Source
-from mesh.extensions.tasks.journal.large_values import large_of, shown
-from mesh.extensions.tasks.journal.refusals import refusal_of
-from mesh.extensions.tasks.journal.status import Status, TaskEvent
-from mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded
-from mesh.extensions.tasks.journal.wire import id_of
-from mesh.messaging.content.part import is_parts
+from gossamer.mesh.extensions.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnfitValue, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.event_cursor import EventCursor
+from gossamer.mesh.extensions.tasks.journal.head import State
+from gossamer.mesh.extensions.tasks.journal.history import History, Journals
+from gossamer.mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
+from gossamer.mesh.extensions.tasks.journal.interface import Source
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of, shown
+from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of
+from gossamer.mesh.extensions.tasks.journal.status import Status, TaskEvent
+from gossamer.mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.messaging.content.part import is_parts
 
 T = TypeVar("T")
 

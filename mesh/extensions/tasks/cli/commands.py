@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mesh.cli.commands.dangers import dry_run_option, is_dry_run, yes_option
-from mesh.cli.input.group import Group
-from mesh.cli.input.options import F, client_of, join_arguments, node_options
-from mesh.cli.output.printer import Output, complain
-from mesh.cli.process.plugin import with_options
-from mesh.extensions.agents.cli.files import read_input, value_parameters
+from gossamer.mesh.cli.commands.dangers import dry_run_option, is_dry_run, yes_option
+from gossamer.mesh.cli.input.group import Group
+from gossamer.mesh.cli.input.options import F, client_of, join_arguments, node_options
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.cli.process.plugin import with_options
+from gossamer.mesh.extensions.agents.cli.files import read_input, value_parameters
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.cli.arguments import Reading
-    from mesh.extensions.tasks.cli.task_list import Filters
+    from gossamer.mesh.extensions.agents.cli.arguments import Reading
+    from gossamer.mesh.extensions.tasks.cli.task_list import Filters
 
 ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
 
@@ -101,8 +101,8 @@ def _selection_options(function: F) -> F:
 
 
 def _filters(*, states: tuple[str, ...], since: str | None, **others: Any) -> Filters:
-    from mesh.cli.input.times import read_since
-    from mesh.extensions.tasks.cli.task_list import Filters, read_state
+    from gossamer.mesh.cli.input.times import read_since
+    from gossamer.mesh.extensions.tasks.cli.task_list import Filters, read_state
 
     since_ms = None if since is None else read_since(since)
     return Filters(states=tuple(dict.fromkeys(map(read_state, states))), since_ms=since_ms, **others)
@@ -123,7 +123,7 @@ def _is_for_many(ids: tuple[str, ...], selection: dict[str, Any]) -> bool:
 def _command_many(
     want: str, ids: tuple[str, ...], selection: dict[str, Any], by: str, target: Target, **fields: Any
 ) -> int:
-    from mesh.extensions.tasks.cli import task_batch
+    from gossamer.mesh.extensions.tasks.cli import task_batch
 
     filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
     with target.connect() as client:
@@ -132,7 +132,7 @@ def _command_many(
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
-    from mesh.control.connection import TASK_WAIT_S
+    from gossamer.mesh.control.connection import TASK_WAIT_S
 
     return client.ask(do, wait=TASK_WAIT_S, **fields)
 
@@ -166,9 +166,9 @@ def submit(
 
     A task that no agent offers yet is submitted with a warning, and waits for one.
     """
-    from mesh.cli.input.times import read_start
-    from mesh.cli.output.values import to_json
-    from mesh.extensions.agents.cli.offers import Offers
+    from gossamer.mesh.cli.input.times import read_start
+    from gossamer.mesh.cli.output.values import to_json
+    from gossamer.mesh.extensions.agents.cli.offers import Offers
 
     if len(start) > 1:
         raise click.UsageError("a task has one start time: give --at or --delay, and only once")
@@ -209,7 +209,7 @@ def submit(
 @_target_options
 def list_(is_open: bool, limit: int | None, target: Target, **given: Any) -> None:
     """List tasks of all nodes, the newest first, and why they wait."""
-    from mesh.extensions.tasks.cli import task_list
+    from gossamer.mesh.extensions.tasks.cli import task_list
 
     if limit is None and not target.out.json and sys.stdout.isatty():
         limit = task_list.TERMINAL_ROWS
@@ -235,7 +235,7 @@ def show(id: str, target: Target) -> None:
     beyond 200 descendants. "unresolved" names an uncertain `once`. "running" lists kind, name, at_ms, duration_ms and
     stack of up to 32 steps, and is null if the task's node does not answer. "undos" lists name, id, task and state.
     """
-    from mesh.extensions.tasks.cli.task_details import print_details
+    from gossamer.mesh.extensions.tasks.cli.task_details import print_details
 
     out = target.out
     found = target.ask("task-show", id=id, history=True)
@@ -260,7 +260,7 @@ def watch(id: str, after: int, target: Target) -> int:
 
 
 def _watch(client: Any, out: Output, id: str, after: int) -> int:
-    from mesh.extensions.tasks.cli.task_view import TaskView
+    from gossamer.mesh.extensions.tasks.cli.task_view import TaskView
 
     state = ""
     with suppress(KeyboardInterrupt), TaskView(out) as view:
@@ -289,12 +289,12 @@ def answer(
     Without a majority of the task's keepers it fails after 10 s. When you repeat it, name the question, so that you
     cannot answer the next one.
     """
-    from mesh.base.escaping import escape
-    from mesh.cli.input.spelling import choices
-    from mesh.control.errors import Misused, Refused
-    from mesh.extensions.agents.cli.schemas import Expected
-    from mesh.extensions.tasks.cli.task_details import open_questions
-    from mesh.extensions.tasks.journal.accepted_answers import accepted_answers
+    from gossamer.mesh.base.escaping import escape
+    from gossamer.mesh.cli.input.spelling import choices
+    from gossamer.mesh.control.errors import Misused, Refused
+    from gossamer.mesh.extensions.agents.cli.schemas import Expected
+    from gossamer.mesh.extensions.tasks.cli.task_details import open_questions
+    from gossamer.mesh.extensions.tasks.journal.accepted_answers import accepted_answers
 
     if not words and not files:
         raise click.UsageError("Missing argument 'VALUE'.")
@@ -339,8 +339,8 @@ def signal(
 
     The task keeps it until it calls ctx.receive(NAME). VALUE is given as for an answer, and is null by default.
     """
-    from mesh.extensions.agents.cli.arguments import Reading
-    from mesh.extensions.agents.cli.schemas import Expected
+    from gossamer.mesh.extensions.agents.cli.arguments import Reading
+    from gossamer.mesh.extensions.agents.cli.schemas import Expected
 
     given = read_input(words, files) if words or files else None
     with target.connect() as client:
@@ -387,7 +387,7 @@ def resolve(
     After --accept, recorded calls keep their outcomes and new ones run, also a `once` that was only renamed. In place
     of ID it takes filters or --all, and then asks before it continues the held tasks that match.
     """
-    from mesh.extensions.agents.cli.arguments import Reading
+    from gossamer.mesh.extensions.agents.cli.arguments import Reading
 
     is_for_many = _is_for_many(() if id is None else (id,), selection)
     if accept:
@@ -455,9 +455,9 @@ def check(file: Path, target: Target) -> int:
     """
     import asyncio
 
-    from mesh.cli.input.own_client import own_client
-    from mesh.extensions.agents.cli.program import agents_in
-    from mesh.extensions.tasks.cli import task_check
+    from gossamer.mesh.cli.input.own_client import own_client
+    from gossamer.mesh.extensions.agents.cli.program import agents_in
+    from gossamer.mesh.extensions.tasks.cli import task_check
 
     # What the application prints must not get into the report.
     with redirect_stdout(sys.stderr):
@@ -490,9 +490,9 @@ _add_command("cancel", "Cancel a task.", "it is canceled", _FORCE)
 
 def read_result(text: str, schema: Any, step: str) -> Reading:
     """Read the result of ``step``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
-    from mesh.control.errors import Misused
-    from mesh.extensions.agents.cli.arguments import read_option
-    from mesh.extensions.tasks.journal.values import ValueUnfit, check_answer
+    from gossamer.mesh.control.errors import Misused
+    from gossamer.mesh.extensions.agents.cli.arguments import read_option
+    from gossamer.mesh.extensions.tasks.journal.values import ValueUnfit, check_answer
 
     reading = read_option(text, "--result", schema)
     try:

@@ -7,13 +7,13 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any
 
-from mesh.cli.input.own_client import NamedRequest, Remote
-from mesh.client import Client
-from mesh.control import requests
-from mesh.control.client.errors import MeshUnreachable
-from mesh.control.session import pack
-from mesh.extensions.tasks.client import RemoteTasks
-from mesh.extensions.tasks.control import TaskChange
+from gossamer.mesh.cli.input.own_client import NamedRequest, Remote
+from gossamer.mesh.client import Client
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.client.errors import MeshUnreachable
+from gossamer.mesh.control.session import pack
+from gossamer.mesh.extensions.tasks.client import RemoteTasks
+from gossamer.mesh.extensions.tasks.control import TaskChange
 
 
 async def _change(do: str, kind: type[TaskChange], client: Client, fields: dict[str, Any]) -> Any:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.output.printer import Output
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.output.printer import Output
 
 WAIT_S = 30.0  # the node asks other members
 
@@ -18,7 +18,7 @@ def schedules(data: Path | None, mesh: str | None, as_json: bool) -> None:
     Times are local. Each JSON object has the keys namespace, name, cron, timezone, nodes, next_ms, last_ms, last_id and
     last_state. A schedule without nodes does not run.
     """
-    from mesh.extensions.tasks.cli.task_list import local_time
+    from gossamer.mesh.extensions.tasks.cli.task_list import local_time
 
     with client_of(data, mesh) as client:
         rows = client.ask("schedules", wait=WAIT_S)

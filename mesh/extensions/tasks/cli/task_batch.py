@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from mesh.cli.commands.dangers import announce, is_dry_run
-from mesh.cli.output.printer import Output, complain
-from mesh.control.connection import TASK_WAIT_S
-from mesh.extensions.tasks.cli.task_list import Filters, fetch
+from gossamer.mesh.cli.commands.dangers import announce, is_dry_run
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.connection import TASK_WAIT_S
+from gossamer.mesh.extensions.tasks.cli.task_list import Filters, fetch
 
 BATCH = 50  # tasks in one request
 NAMES_SHOWN = 5

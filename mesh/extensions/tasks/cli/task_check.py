@@ -7,24 +7,24 @@ from collections import Counter
 from collections.abc import Container, Sequence
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.base.escaping import escape
-from mesh.cli.output.printer import Output, complain
-from mesh.client import Client
-from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.parameters import ArgumentsRefused
-from mesh.extensions.agents.task_function import TaskFunction, choose
-from mesh.extensions.tasks.api.handle import TaskHandle, source_of
-from mesh.extensions.tasks.client import RemoteTasks
-from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.dry_run import FITS, Verdict, dry_run
-from mesh.extensions.tasks.journal.call_records import CallRecords
-from mesh.extensions.tasks.journal.entries import Submitted, UndoRecorded
-from mesh.extensions.tasks.journal.errors import UnknownTask
-from mesh.extensions.tasks.journal.submission import Submission
-from mesh.extensions.tasks.journal.values import ValueUnfit
-from mesh.extensions.tasks.store.listing import TaskSummary
-from mesh.node import Node
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.client import Client
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
+from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, source_of
+from gossamer.mesh.extensions.tasks.client import RemoteTasks
+from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
+from gossamer.mesh.extensions.tasks.execution.dry_run import FITS, Verdict, dry_run
+from gossamer.mesh.extensions.tasks.journal.call_records import CallRecords
+from gossamer.mesh.extensions.tasks.journal.entries import Submitted, UndoRecorded
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.mesh.extensions.tasks.journal.values import ValueUnfit
+from gossamer.mesh.extensions.tasks.store.listing import TaskSummary
+from gossamer.mesh.node import Node
 
 AT_ONCE = 32  # tasks that are read and replayed together
 WORDS = {

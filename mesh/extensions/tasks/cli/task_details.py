@@ -8,9 +8,9 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from mesh.base.escaping import escape
-from mesh.cli.output.printer import Output
-from mesh.cli.output.values import show_lines
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.output.values import show_lines
 
 PROVISIONAL = "only a minority of the task's keepers has this outcome; it may change when the others reconnect"
 VALUE_CHARS_MAX = 2000  # length of a value: about one screen

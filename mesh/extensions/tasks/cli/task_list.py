@@ -10,10 +10,10 @@ from typing import Any, get_args
 
 import click
 
-from mesh.cli.input.spelling import choices, nearest
-from mesh.cli.output.printer import Output, complain
-from mesh.control.connection import TASK_WAIT_S
-from mesh.extensions.tasks.journal.head import ENDED, State
+from gossamer.mesh.cli.input.spelling import choices, nearest
+from gossamer.mesh.cli.output.printer import Output, complain
+from gossamer.mesh.control.connection import TASK_WAIT_S
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, State
 
 TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows
 TERMINAL_ID_CHARS = 10  # commands take the beginning of an id; among a million tasks this one is unique enough

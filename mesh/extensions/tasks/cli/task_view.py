@@ -6,10 +6,10 @@ import sys
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.escaping import escape
-from mesh.cli.output.printer import Output
-from mesh.cli.output.values import show_lines
-from mesh.extensions.tasks.cli.task_details import PROVISIONAL
+from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.output.values import show_lines
+from gossamer.mesh.extensions.tasks.cli.task_details import PROVISIONAL
 
 if TYPE_CHECKING:
     from typing import Self

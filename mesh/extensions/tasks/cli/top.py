@@ -11,9 +11,9 @@ from typing import Any
 
 import click
 
-from mesh.cli.input.options import client_of, command, node_options
-from mesh.cli.input.times import read_since
-from mesh.cli.output.printer import Output
+from gossamer.mesh.cli.input.options import client_of, command, node_options
+from gossamer.mesh.cli.input.times import read_since
+from gossamer.mesh.cli.output.printer import Output
 
 RECENT = "1h"  # finished tasks count only if they were submitted within this time
 ACTIVE = ("initializing", "processing", "checkpointing")

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crdt.typed.defaults import Keys, Made, made_parts, with_parts
-from crdt.typed.fields import cached, factories_of, keys_of
-from mesh.extensions.agents.digests import digest
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
-from mesh.extensions.agents.task_function import TaskFunction
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.call_records import CallRecords
-from mesh.extensions.tasks.journal.entries import NOTHING, encode
+from gossamer.crdt.typed.defaults import Keys, Made, made_parts, with_parts
+from gossamer.crdt.typed.fields import cached, factories_of, keys_of
+from gossamer.mesh.extensions.agents.digests import digest
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
+from gossamer.mesh.extensions.agents.task_function import TaskFunction
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.call_records import CallRecords
+from gossamer.mesh.extensions.tasks.journal.entries import NOTHING, encode
 
 EMPTY_DICT = b"\x80"  # in MessagePack
 

@@ -25,29 +25,35 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec import Raw
 
-from mesh.core import function_threads as threads
-from mesh.extensions.agents.fingerprints import Fingerprint
-from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
-from mesh.extensions.tasks.execution import outcomes
-from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Finally, Phase, StateRecorder
-from mesh.extensions.tasks.execution.call_order import CallOrder
-from mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.pace import SAME_MS
-from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
-from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
-from mesh.extensions.tasks.execution.time_limits import TimeLimits
-from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.entries import AttemptFailed, Ended, JournalEntry, Overdue
-from mesh.extensions.tasks.journal.errors import TookTooLong
-from mesh.extensions.tasks.journal.large_values import large_of
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.status import Outcome, Status
-from mesh.transport.tasks import OBSERVER, resolve_if_pending, start_later
+from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
+from gossamer.mesh.extensions.tasks.execution import outcomes
+from gossamer.mesh.extensions.tasks.execution.attempt_parts import (
+    AttemptCalls,
+    AttemptEnd,
+    Finally,
+    Phase,
+    StateRecorder,
+)
+from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder
+from gossamer.mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.pace import SAME_MS
+from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
+from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
+from gossamer.mesh.extensions.tasks.execution.time_limits import TimeLimits
+from gossamer.mesh.extensions.tasks.journal import failures
+from gossamer.mesh.extensions.tasks.journal.entries import AttemptFailed, Ended, JournalEntry, Overdue
+from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
+from gossamer.transport.tasks import OBSERVER, resolve_if_pending, start_later
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.recipes.lease import Claim
-    from mesh.extensions.consensus.recipes.lock import Lock
+    from gossamer.mesh.extensions.consensus.recipes.lease import Claim
+    from gossamer.mesh.extensions.consensus.recipes.lock import Lock
 
 UNWIND_S = 1.0  # for a function that may run no further step
 ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess

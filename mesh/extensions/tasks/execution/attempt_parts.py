@@ -11,19 +11,19 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Generic, TypeVar
 
-from mesh.extensions.agents.fingerprints import Fingerprint
-from mesh.extensions.tasks.execution.call_order import CallOrder, Sequencer, Ticket
-from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
-from mesh.extensions.tasks.execution.name_reuse import NameReuse
-from mesh.extensions.tasks.execution.names import OperationNames
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.position import ReplayPosition
-from mesh.extensions.tasks.execution.replay import Errors, Operation
-from mesh.extensions.tasks.execution.replay_check import ReplayCheck
-from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.journal.entries import BackingOff, Busy, StateChanged
-from mesh.extensions.tasks.journal.errors import TookTooLong
-from mesh.extensions.tasks.journal.status import Outcome, Status
+from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
+from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder, Sequencer, Ticket
+from gossamer.mesh.extensions.tasks.execution.forgotten import ForgottenCalls
+from gossamer.mesh.extensions.tasks.execution.name_reuse import NameReuse
+from gossamer.mesh.extensions.tasks.execution.names import OperationNames
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.position import ReplayPosition
+from gossamer.mesh.extensions.tasks.execution.replay import Errors, Operation
+from gossamer.mesh.extensions.tasks.execution.replay_check import ReplayCheck
+from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
+from gossamer.mesh.extensions.tasks.journal.entries import BackingOff, Busy, StateChanged
+from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
+from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
 
 T = TypeVar("T")
 

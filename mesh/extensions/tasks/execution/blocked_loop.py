@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterable
 from math import inf
 from typing import Any, TypeVar, cast
 
-from mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.loggers import escaping_logger
 
 BLOCKED_S = 1.0  # other members take a node for down after about twice this time
 STEPS_SHOWN = 5

@@ -11,12 +11,12 @@ from datetime import date
 from functools import partial
 from typing import Any
 
-from crdt.typed.fields import fields_of
-from crdt.typed.plain import SCALARS
-from mesh.extensions.agents.digests import OPAQUE, digest
-from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX
-from mesh.extensions.tasks.journal.call_records import Digests
-from mesh.extensions.tasks.journal.entries import CallDigested
+from gossamer.crdt.typed.fields import fields_of
+from gossamer.crdt.typed.plain import SCALARS
+from gossamer.mesh.extensions.agents.digests import OPAQUE, digest
+from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX
+from gossamer.mesh.extensions.tasks.journal.call_records import Digests
+from gossamer.mesh.extensions.tasks.journal.entries import CallDigested
 
 # Digests are stored under their paths, so these limits and the form of a path must not change.
 PARTS_MAX = 32  # per call; a value that would need more has one digest as a whole

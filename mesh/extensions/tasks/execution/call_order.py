@@ -22,14 +22,14 @@ from itertools import count
 from math import inf
 from typing import Any, NamedTuple, Protocol
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
-from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
-from mesh.extensions.tasks.journal.entries import Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.operation_names import CANCEL
-from mesh.transport.bounded_dict import BoundedDict
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
+from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
+from gossamer.mesh.extensions.tasks.journal.entries import Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.extensions.tasks.journal.operation_names import CANCEL
+from gossamer.transport.bounded_dict import BoundedDict
+from gossamer.transport.tasks import resolve_if_pending
 
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait

@@ -24,9 +24,10 @@ from traceback import walk_stack
 from types import CodeType, FrameType, ModuleType
 from typing import Any, NamedTuple
 
-from mesh.core import function_threads
-from mesh.extensions.tasks.execution import blocked_loop
-from mesh.transport.tasks import awaiting_frames
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.core import function_threads
+from gossamer.mesh.extensions.tasks.execution import blocked_loop
+from gossamer.transport.tasks import awaiting_frames
 
 BRANCH_DEPTH_MAX = 32  # a branch that starts its own successor would otherwise keep all earlier ones in memory
 
@@ -80,7 +81,7 @@ def note_origin(branch: asyncio.Task[Any], origins: dict[asyncio.Task[Any], Call
 
 
 def _is_application(frame: FrameType) -> bool:
-    return not str(frame.f_globals.get("__name__")).startswith(("mesh.", "asyncio."))
+    return not is_own_code(frame) and not str(frame.f_globals.get("__name__")).startswith("asyncio.")
 
 
 def _waiting_lines(task: asyncio.Task[Any]) -> list[Line]:
@@ -161,7 +162,7 @@ def _resolve(expression: ast.expr | None, scope: Line) -> object:
             return tuple(_resolve(item, scope) for item in items)
         case ast.Attribute(owner, name):
             found = _resolve(owner, scope)
-            if type(found) is ModuleType and found.__name__.partition(".")[0] == "gossamer":
+            if type(found) is ModuleType and is_own_code(found.__name__):
                 with suppress(Exception):  # its names load at their first use, which fails without their extension
                     return getattr(found, name)
             return getattr_static(found, name, None)

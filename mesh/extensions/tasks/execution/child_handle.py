@@ -7,16 +7,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, cast
 
-from mesh.base.type_variables import Result
-from mesh.extensions.agents.waiting import without_slot
-from mesh.extensions.tasks.api.handle import TaskHandle
-from mesh.extensions.tasks.execution.attempt import STEP
-from mesh.extensions.tasks.execution.children import Children
-from mesh.extensions.tasks.journal.entries import Signaled
-from mesh.extensions.tasks.journal.errors import Fatal, TaskFailed, TaskOver, UnknownTask
-from mesh.extensions.tasks.journal.head import State
-from mesh.extensions.tasks.journal.history import History
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.base.type_variables import Result
+from gossamer.mesh.extensions.agents.waiting import without_slot
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.execution.attempt import STEP
+from gossamer.mesh.extensions.tasks.execution.children import Children
+from gossamer.mesh.extensions.tasks.journal.entries import Signaled
+from gossamer.mesh.extensions.tasks.journal.errors import Fatal, TaskFailed, TaskOver, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.head import State
+from gossamer.mesh.extensions.tasks.journal.history import History
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
 class ChildHandle(TaskHandle[Result]):

@@ -21,27 +21,27 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
-from crdt.typed.hints import type_name
-from mesh.base.errors import Closed, MeshError, ValueRefused
-from mesh.base.loggers import escaping_logger
-from mesh.base.waits import retry
-from mesh.core.extension import Context
-from mesh.core.restore_extension import RestoreExtension
-from mesh.extensions.agents.errors import UnexpectedResult
-from mesh.extensions.agents.results import as_type
-from mesh.extensions.records.log import is_majority
-from mesh.extensions.records.wire import Config
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.extensions.tasks.api.handle import TaskAccess, TaskHandle, cancel_for_parent
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
-from mesh.extensions.tasks.execution.operations import filled_in, outcome_of, require_kind
-from mesh.extensions.tasks.execution.outcomes import deliver
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.child_records import Child, name_in_parent
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.crdt.typed.hints import type_name
+from gossamer.mesh.base.errors import Closed, MeshError, ValueRefused
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.restore_extension import RestoreExtension
+from gossamer.mesh.extensions.agents.errors import UnexpectedResult
+from gossamer.mesh.extensions.agents.results import as_type
+from gossamer.mesh.extensions.records.log import is_majority
+from gossamer.mesh.extensions.records.wire import Config
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.mesh.extensions.tasks.api.handle import TaskAccess, TaskHandle, cancel_for_parent
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
+from gossamer.mesh.extensions.tasks.execution.operations import filled_in, outcome_of, require_kind
+from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.child_records import Child, name_in_parent
+from gossamer.mesh.extensions.tasks.journal.entries import (
     NOTHING,
     Asked,
     Awaited,
@@ -56,7 +56,7 @@ from mesh.extensions.tasks.journal.entries import (
     Joined,
     QuestionId,
 )
-from mesh.extensions.tasks.journal.errors import (
+from gossamer.mesh.extensions.tasks.journal.errors import (
     NO_RETRY,
     SignalsFull,
     TaskCanceled,
@@ -65,16 +65,16 @@ from mesh.extensions.tasks.journal.errors import (
     TasksFull,
     UnknownTask,
 )
-from mesh.extensions.tasks.journal.interface import Source
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.status import Outcome, Status
-from mesh.extensions.tasks.journal.submission import Submission
-from mesh.transport.backoff import Backoff
-from mesh.transport.tasks import start_later
+from gossamer.mesh.extensions.tasks.journal.interface import Source
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
+from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.tasks import start_later
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
-    from mesh.extensions.tasks.store.store import TaskStore
+    from gossamer.mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+    from gossamer.mesh.extensions.tasks.store.store import TaskStore
 
 AGAIN_S = 0.5  # the first pause while keepers are unreachable, or too many tasks are pending
 AGAIN_MAX_S = 8.0

@@ -11,15 +11,15 @@ import weakref
 from contextvars import ContextVar
 from typing import Any, Protocol
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
-from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.replay import Interruption, Operation
-from mesh.extensions.tasks.execution.scheduler import Scheduler
-from mesh.extensions.tasks.execution.time_limits import TimeLimits
-from mesh.extensions.tasks.journal.operation_names import shown_names
-from mesh.extensions.tasks.journal.status import Outcome, Status
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
+from gossamer.mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.replay import Interruption, Operation
+from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler
+from gossamer.mesh.extensions.tasks.execution.time_limits import TimeLimits
+from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
+from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
 
 CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
 CLEANUP_MAX_S = 3600.0  # for a whole clean-up

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from mesh.extensions.tasks.execution.position import ReplayPosition
-from mesh.extensions.tasks.execution.replay import Interruption, Operation
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.execution.position import ReplayPosition
+from gossamer.mesh.extensions.tasks.execution.replay import Interruption, Operation
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long,

@@ -12,37 +12,37 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from mesh.base import durations
-from mesh.base.loggers import escaping_logger
-from mesh.core import function_threads as threads
-from mesh.core.blocking import Blocking
-from mesh.extensions.agents.task_function import BaseTaskContext
-from mesh.extensions.tasks.api.handle import TaskHandle
-from mesh.extensions.tasks.execution import operations
-from mesh.extensions.tasks.execution.attempt import STEP, AttemptLeases, RunningAttempt
-from mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
-from mesh.extensions.tasks.execution.call_sites import current_site
-from mesh.extensions.tasks.execution.child_handle import ChildHandle
-from mesh.extensions.tasks.execution.children import Children
-from mesh.extensions.tasks.execution.forgotten import Answer
-from mesh.extensions.tasks.execution.name_reuse import digest_of
-from mesh.extensions.tasks.execution.names import SleepSite, site_of
-from mesh.extensions.tasks.execution.progress import ProgressReports
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.execution.signals import Receive
-from mesh.extensions.tasks.execution.step import Step, node_method
-from mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
-from mesh.extensions.tasks.execution.undo import record_undo
-from mesh.extensions.tasks.journal import submission, values
-from mesh.extensions.tasks.journal.entries import PRIORITIES, CallDigested, Patched, Priority, StepTry
-from mesh.extensions.tasks.journal.errors import TooFewCopies, UnfitValue
-from mesh.extensions.tasks.journal.interface import BACKLOG_BYTES_MAX
-from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
-from mesh.extensions.tasks.journal.operation_names import EMPTY_NAME, TIMER
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.submission import Submission, encoded
-from mesh.messaging.content.part import is_parts
-from mesh.trust.principal import Principal
+from gossamer.mesh.base import durations
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.core.blocking import Blocking
+from gossamer.mesh.extensions.agents.task_function import BaseTaskContext
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.execution import operations
+from gossamer.mesh.extensions.tasks.execution.attempt import STEP, AttemptLeases, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
+from gossamer.mesh.extensions.tasks.execution.call_sites import current_site
+from gossamer.mesh.extensions.tasks.execution.child_handle import ChildHandle
+from gossamer.mesh.extensions.tasks.execution.children import Children
+from gossamer.mesh.extensions.tasks.execution.forgotten import Answer
+from gossamer.mesh.extensions.tasks.execution.name_reuse import digest_of
+from gossamer.mesh.extensions.tasks.execution.names import SleepSite, site_of
+from gossamer.mesh.extensions.tasks.execution.progress import ProgressReports
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.signals import Receive
+from gossamer.mesh.extensions.tasks.execution.step import Step, node_method
+from gossamer.mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
+from gossamer.mesh.extensions.tasks.execution.undo import record_undo
+from gossamer.mesh.extensions.tasks.journal import submission, values
+from gossamer.mesh.extensions.tasks.journal.entries import PRIORITIES, CallDigested, Patched, Priority, StepTry
+from gossamer.mesh.extensions.tasks.journal.errors import TooFewCopies, UnfitValue
+from gossamer.mesh.extensions.tasks.journal.interface import BACKLOG_BYTES_MAX
+from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
+from gossamer.mesh.extensions.tasks.journal.operation_names import EMPTY_NAME, TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.submission import Submission, encoded
+from gossamer.mesh.messaging.content.part import is_parts
+from gossamer.mesh.trust.principal import Principal
 
 STEPS_WARNED = 10_000  # a task with this number of operations gets the advice to use checkpoints
 
@@ -694,7 +694,7 @@ def _refusal_of(task: str | Callable[..., Any], arguments: Any, prepared: Submis
 
 def new_leases(attempt: RunningAttempt) -> AttemptLeases:
     """Return what holds the locks of an attempt. Only a task that asks for a lock imports consensus."""
-    from mesh.extensions.tasks.execution.leases import Leases
+    from gossamer.mesh.extensions.tasks.execution.leases import Leases
 
     return Leases(attempt)
 

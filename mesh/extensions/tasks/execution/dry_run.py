@@ -17,30 +17,30 @@ from typing import Any, Literal, NamedTuple, NoReturn, Self, TypeAlias, cast
 
 from msgspec import Raw
 
-from mesh.core.function_threads import HERE
-from mesh.extensions.agents.parameters import ArgumentsRefused
-from mesh.extensions.agents.task_function import TaskFunction, choose
-from mesh.extensions.consensus.base.errors import LockTimeout
-from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.children import Children
-from mesh.extensions.tasks.execution.context import TaskContext, new_leases
-from mesh.extensions.tasks.execution.operations import outcome_of, require_kind
-from mesh.extensions.tasks.execution.outcomes import deliver
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.execution.replay_check import title_of
-from mesh.extensions.tasks.execution.run import SECOND_REPLAY_S
-from mesh.extensions.tasks.journal import failures, values
-from mesh.extensions.tasks.journal.entries import CallDiffered, Cleared
-from mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
-from mesh.extensions.tasks.journal.interface import TaskJournal, Write
-from mesh.extensions.tasks.journal.lease_records import LockCall
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
-from mesh.extensions.tasks.journal.submission import Submission
-from mesh.transport.tasks import start_later
+from gossamer.mesh.core.function_threads import HERE
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
+from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
+from gossamer.mesh.extensions.consensus.base.errors import LockTimeout
+from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.children import Children
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext, new_leases
+from gossamer.mesh.extensions.tasks.execution.operations import outcome_of, require_kind
+from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.replay_check import title_of
+from gossamer.mesh.extensions.tasks.execution.run import SECOND_REPLAY_S
+from gossamer.mesh.extensions.tasks.journal import failures, values
+from gossamer.mesh.extensions.tasks.journal.entries import CallDiffered, Cleared
+from gossamer.mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal, Write
+from gossamer.mesh.extensions.tasks.journal.lease_records import LockCall
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
+from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.transport.tasks import start_later
 
 POLL_S = 0.02
 IDLE_POLLS = 3  # a replay is over when all its branches were idle for this many polls in a row

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.cleanup import CLEANUP_S
-from mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
-from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.errors import Uncertain
-from mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
-from mesh.extensions.tasks.scheduling.decisions import SKIPPED
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_S
+from gossamer.mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
+from gossamer.mesh.extensions.tasks.journal import failures
+from gossamer.mesh.extensions.tasks.journal.errors import Uncertain
+from gossamer.mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
+from gossamer.mesh.extensions.tasks.scheduling.decisions import SKIPPED
 
 
 def cleanup_note(attempt: RunningAttempt) -> str:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Coroutine, Generator
 from typing import Any
 
-from mesh.extensions.tasks.journal.errors import NotAwaited
+from gossamer.mesh.extensions.tasks.journal.errors import NotAwaited
 
 
 class ForgottenCalls:

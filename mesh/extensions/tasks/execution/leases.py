@@ -28,22 +28,29 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
-from mesh.base.blocks import open_blocks
-from mesh.base.waits import wait_for_event
-from mesh.extensions.consensus.base.backend import Outcome
-from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
-from mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
-from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.journal import failures, rewind
-from mesh.extensions.tasks.journal.entries import AttemptFailed, Ended, Leased, LeaseEnded, LockMissed, WriteResult
-from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord, LockCall
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.transport.tasks import OBSERVER, start_later
+from gossamer.mesh.base.blocks import open_blocks
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.extensions.consensus.base.backend import Outcome
+from gossamer.mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
+from gossamer.mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
+from gossamer.mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
+from gossamer.mesh.extensions.tasks.journal import failures, rewind
+from gossamer.mesh.extensions.tasks.journal.entries import (
+    AttemptFailed,
+    Ended,
+    Leased,
+    LeaseEnded,
+    LockMissed,
+    WriteResult,
+)
+from gossamer.mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord, LockCall
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.transport.tasks import OBSERVER, start_later
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.recipes.lock import Lock
+    from gossamer.mesh.extensions.consensus.recipes.lock import Lock
 
 WITH_SLOT_S = 1.0  # a longer wait for a lock needs no slot, since its holder may be a task that waits for one
 RECORD_END_S = 5.0  # a release waits this long for the keepers

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Any
 from zlib import crc32
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.names import OperationNames
-from mesh.extensions.tasks.execution.replay import bounded_names
-from mesh.extensions.tasks.journal.errors import NameInUse
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.tasks.execution.names import OperationNames
+from gossamer.mesh.extensions.tasks.execution.replay import bounded_names
+from gossamer.mesh.extensions.tasks.journal.errors import NameInUse
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 # Only the beginning of large arguments is compared. Digests are stored, so other limits would make a replayed call
 # look like a second use.

@@ -11,17 +11,18 @@ from hashlib import blake2b
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal.entries import Sampled, TimerStarted
-from mesh.extensions.tasks.journal.errors import NameInUse
-from mesh.extensions.tasks.journal.operation_names import NAMED, SIGNAL, TIMER
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.journal.entries import Sampled, TimerStarted
+from gossamer.mesh.extensions.tasks.journal.errors import NameInUse
+from gossamer.mesh.extensions.tasks.journal.operation_names import NAMED, SIGNAL, TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 NAME_BYTES_MAX = 32 << 10  # a question is its own name
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 DIGEST_BYTES = 8
 FRAMES_MAX = 16
-ENGINE_PACKAGES = ("mesh", "sim", "asyncio", "concurrent", "threading")
+ENGINE_PACKAGES = ("asyncio", "concurrent", "threading")
 JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
 SAMPLE = f"{TIMER}sample/"  # the prefix of a time or an id that the next checkpoint ends
 LASTING_SAMPLE = f"{TIMER}{NAMED}{SAMPLE}"  # of one that outlasts checkpoints
@@ -387,7 +388,7 @@ def site_of(frame: FrameType | None) -> SampleSite:
     frames: list[FrameType] = []
     while frame is not None and len(frames) < FRAMES_MAX:
         package, _, _ = frame.f_globals.get("__name__", "").partition(".")
-        if package in ENGINE_PACKAGES:
+        if is_own_code(frame) or package in ENGINE_PACKAGES:
             break
         frames.insert(0, frame)
         frame = frame.f_back

@@ -11,11 +11,11 @@ from typing import Any, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.outcomes import deliver
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import (
     Answered,
     AnswerSeen,
     Asked,
@@ -31,11 +31,11 @@ from mesh.extensions.tasks.journal.entries import (
     TimerFired,
     TimerStarted,
 )
-from mesh.extensions.tasks.journal.errors import UnfitValue
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.status import Outcome
-from mesh.extensions.tasks.journal.submission import encoded
-from mesh.messaging.content.part import is_parts
+from gossamer.mesh.extensions.tasks.journal.errors import UnfitValue
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Outcome
+from gossamer.mesh.extensions.tasks.journal.submission import encoded
+from gossamer.mesh.messaging.content.part import is_parts
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is truncated
 REFUSAL_CHARS_MAX = 1000  # length of the reason why an answer or a given result was refused

@@ -9,16 +9,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from mesh.extensions.tasks.execution.attempt_parts import Phase
-from mesh.extensions.tasks.execution.call_order import CallOrder
-from mesh.extensions.tasks.execution.cleanup import WITH_CLEANUP
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal.entries import Cleared
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.status import Outcome
+from gossamer.mesh.extensions.tasks.execution.attempt_parts import Phase
+from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder
+from gossamer.mesh.extensions.tasks.execution.cleanup import WITH_CLEANUP
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.journal.entries import Cleared
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.status import Outcome
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.execution.attempt import RunningAttempt
+    from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
 
 POLL_S = 0.05  # the first pause while another branch may still make a recorded call; it doubles
 POLL_MAX_S = 1.0

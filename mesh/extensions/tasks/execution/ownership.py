@@ -9,18 +9,18 @@ from typing import Any
 
 from msgspec import Raw
 
-from mesh.base.retry_hints import rate_limit_s
-from mesh.base.waits import retry
-from mesh.extensions.records.clock import SharedClock
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
-from mesh.extensions.tasks.execution.progress import ProgressReports
-from mesh.extensions.tasks.journal.entries import JournalEntry, Queued, StepCompleted
-from mesh.extensions.tasks.journal.errors import Fatal
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.large_values import large_of
-from mesh.extensions.tasks.scheduling.slots import Slots
-from mesh.extensions.tasks.store.key_settlement import KeySettlement
-from mesh.transport.tasks import resolve_if_pending
+from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.base.waits import retry
+from gossamer.mesh.extensions.records.clock import SharedClock
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
+from gossamer.mesh.extensions.tasks.execution.progress import ProgressReports
+from gossamer.mesh.extensions.tasks.journal.entries import JournalEntry, Queued, StepCompleted
+from gossamer.mesh.extensions.tasks.journal.errors import Fatal
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.scheduling.slots import Slots
+from gossamer.mesh.extensions.tasks.store.key_settlement import KeySettlement
+from gossamer.transport.tasks import resolve_if_pending
 
 PRELOADED_BYTES_MAX = 64 << 20  # size of the results that one task holds in memory for its replay
 AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import NamedTuple, Protocol, TypeVar
 
-from mesh.extensions.tasks.journal.entries import FIRED_TIMERS_MAX, FiredTimer, Paced
-from mesh.extensions.tasks.journal.operation_names import is_unnamed
-from mesh.transport.bounded_dict import BoundedDict
+from gossamer.mesh.extensions.tasks.journal.entries import FIRED_TIMERS_MAX, FiredTimer, Paced
+from gossamer.mesh.extensions.tasks.journal.operation_names import is_unnamed
+from gossamer.transport.bounded_dict import BoundedDict
 
 SAME_MS = 20  # timers that are due within this time fire together
 NEAR_MS = 1000  # entries of format 3 have no delay: each timer that is due so near their time counts as fired

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.journal.entries import Parked
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.journal.entries import Parked
 
 PARK_AFTER_S = 0.5  # a shorter wait saves the entry
 LEFT_MIN_MS = 5000  # a task with an earlier deadline would be replayed almost at once

@@ -11,7 +11,7 @@ from collections import deque
 from math import inf
 from typing import Literal, TypeAlias
 
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 Passable: TypeAlias = Literal["step", "sample", "sleep", "undo"]
 

@@ -6,9 +6,9 @@ import asyncio
 
 from msgspec import Raw
 
-from mesh.extensions.tasks.journal.entries import Progress, StepTry, encode
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
+from gossamer.mesh.extensions.tasks.journal.entries import Progress, StepTry, encode
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
 
 JOINED_S = 0.05  # parts of a text that come within this time are one event
 PROGRESS_S = 0.1  # progress is written at most this often,

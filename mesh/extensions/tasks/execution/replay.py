@@ -10,25 +10,25 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
-from mesh.base import error_texts
-from mesh.base.retry_hints import rate_limit_s
-from mesh.extensions.agents.errors import RetryAfter
-from mesh.extensions.tasks.execution.position import Passable
-from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.base import error_texts
+from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.extensions.agents.errors import RetryAfter
+from gossamer.mesh.extensions.tasks.execution.position import Passable
+from gossamer.mesh.extensions.tasks.journal import failures
+from gossamer.mesh.extensions.tasks.journal.entries import (
     AttemptFailed,
     CallDigested,
     Ended,
     StepFailed,
 )
-from mesh.extensions.tasks.journal.errors import Fatal
-from mesh.extensions.tasks.journal.status import Status
-from mesh.transport.backoff import pause_after
-from mesh.transport.errors import CallDropped
+from gossamer.mesh.extensions.tasks.journal.errors import Fatal
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.transport.backoff import pause_after
+from gossamer.transport.errors import CallDropped
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.execution.call_order import CallOrder
-    from mesh.extensions.tasks.execution.scheduler import Scope
+    from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder
+    from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
 
 NAMES_BYTES_MAX = 40 << 10  # size of one list in an entry
 STEP_CHARS_MAX = 200  # length of the name of the step that failed an attempt

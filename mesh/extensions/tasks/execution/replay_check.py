@@ -22,13 +22,13 @@ from collections.abc import Hashable
 
 from msgspec.structs import replace
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.agents.digests import digest
-from mesh.extensions.tasks.execution.call_digests import identity_of
-from mesh.extensions.tasks.execution.replay import Operation, bounded_names
-from mesh.extensions.tasks.journal.call_records import differing
-from mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
-from mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.agents.digests import digest
+from gossamer.mesh.extensions.tasks.execution.call_digests import identity_of
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
+from gossamer.mesh.extensions.tasks.journal.call_records import differing
+from gossamer.mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
 
 SHOWN_MAX = 3  # calls in a reason, and paths for each
 DATA_PATHS = ("data", "the items of data")  # the beginnings of the paths in the data of a question

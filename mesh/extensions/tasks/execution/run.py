@@ -16,29 +16,30 @@ from typing import Any, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
-from crdt.typed.plain import SCALARS
-from mesh.base.errors import Closed
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.core.function_threads import HERE
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.parameters import ArgumentsRefused
-from mesh.extensions.agents.task_function import TaskFunction, choose
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
-from mesh.extensions.tasks.execution import end_notes
-from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIND_S, RunningAttempt
-from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
-from mesh.extensions.tasks.execution.cleanup import CLEANUP_MAX_S, CLEANUP_S
-from mesh.extensions.tasks.execution.context import TaskContext, new_leases
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.parking import Parking
-from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
-from mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
-from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
-from mesh.extensions.tasks.journal import failures, values
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.crdt.typed.plain import SCALARS
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.function_threads import HERE
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
+from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from gossamer.mesh.extensions.tasks.execution import end_notes
+from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
+from gossamer.mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIND_S, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
+from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_MAX_S, CLEANUP_S
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext, new_leases
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.parking import Parking
+from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
+from gossamer.mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
+from gossamer.mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
+from gossamer.mesh.extensions.tasks.journal import failures, values
+from gossamer.mesh.extensions.tasks.journal.entries import (
     AttemptFailed,
     BackingOff,
     Busy,
@@ -51,19 +52,19 @@ from mesh.extensions.tasks.journal.entries import (
     StateChanged,
     StepFailed,
 )
-from mesh.extensions.tasks.journal.errors import HOW_TO_RESOLVE, Fatal, UnfitValue
-from mesh.extensions.tasks.journal.large_values import large_of
-from mesh.extensions.tasks.journal.logs import audit_end, log_end
-from mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
-from mesh.extensions.tasks.journal.spans import task_span
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.submission import encoded
-from mesh.extensions.tasks.journal.timeline import NODE_IS_LEAVING
-from mesh.extensions.tasks.journal.wire import Offer
-from mesh.extensions.tasks.scheduling.decisions import SKIPPED, canceled
-from mesh.messaging.content.part import is_parts
-from mesh.transport.backoff import pause_after
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.tasks.journal.errors import HOW_TO_RESOLVE, Fatal, UnfitValue
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.journal.logs import audit_end, log_end
+from gossamer.mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
+from gossamer.mesh.extensions.tasks.journal.spans import task_span
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.submission import encoded
+from gossamer.mesh.extensions.tasks.journal.timeline import NODE_IS_LEAVING
+from gossamer.mesh.extensions.tasks.journal.wire import Offer
+from gossamer.mesh.extensions.tasks.scheduling.decisions import SKIPPED, canceled
+from gossamer.mesh.messaging.content.part import is_parts
+from gossamer.transport.backoff import pause_after
+from gossamer.transport.identity import NodeId
 
 WATCH_AFTER_S = 0.05  # a task that runs longer sends its start and listens for commands; a shorter one saves that
 OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it; doubled with each release
@@ -759,7 +760,7 @@ def _source_line(error: BaseException) -> str:
     in_library = ""
     for frame, line in traceback.walk_tb(error.__traceback__):
         package, _, _ = frame.f_globals.get("__name__", "").partition(".")
-        if package in ("mesh", "sim", "asyncio"):
+        if is_own_code(frame) or package == "asyncio":
             continue
         file = frame.f_code.co_filename
         if "site-packages" in file:

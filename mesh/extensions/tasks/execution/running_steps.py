@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from mesh.core.function_threads import thread_frames
-from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
-from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Operation
-from mesh.extensions.tasks.execution.tracebacks import stack_of
-from mesh.extensions.tasks.journal.wire import RUNNING_MAX, RunningStep
-from mesh.transport.tasks import awaiting_frames
+from gossamer.mesh.core.function_threads import thread_frames
+from gossamer.mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Operation
+from gossamer.mesh.extensions.tasks.execution.tracebacks import stack_of
+from gossamer.mesh.extensions.tasks.journal.wire import RUNNING_MAX, RunningStep
+from gossamer.transport.tasks import awaiting_frames
 
 
 def running_steps(attempt: RunningAttempt) -> list[RunningStep]:

@@ -19,11 +19,12 @@ from itertools import count
 from math import inf, isfinite
 from typing import Any, Protocol
 
-from mesh.core.function_threads import run_in_executor_with_jobs
-from mesh.extensions.tasks.execution.blocked_loop import Stopwatch
-from mesh.extensions.tasks.execution.call_sites import CallSite, note_origin
-from mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
-from mesh.transport.tasks import OBSERVER, unobserved_context
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.mesh.core.function_threads import run_in_executor_with_jobs
+from gossamer.mesh.extensions.tasks.execution.blocked_loop import Stopwatch
+from gossamer.mesh.extensions.tasks.execution.call_sites import CallSite, note_origin
+from gossamer.mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
+from gossamer.transport.tasks import OBSERVER, unobserved_context
 
 ATTRIBUTE = "_gossamer_hooks"
 BUSY_TURNS_MAX = 128  # after these a function counts as idle, since one that polls with ``sleep(0)`` never is
@@ -242,7 +243,7 @@ class Scope:
         self, when: float, delay: float, callback: Callable[..., object], arguments: Any, context: Context | None
     ) -> asyncio.TimerHandle | None:
         # The node starts timers of its own when the function uses it, and so does this method.
-        is_internal = str(getattr(callback, "__module__", "")).startswith("mesh.")
+        is_internal = is_own_code(getattr(callback, "__module__", None))
         if is_internal or self._is_closed or not isfinite(delay * 1000):
             return None
         loop = self.scheduler.loop

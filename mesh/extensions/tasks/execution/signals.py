@@ -9,15 +9,15 @@ from typing import Any
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, Deadline, filled_in, outcome_of
-from mesh.extensions.tasks.execution.outcomes import deliver
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Received, Receiving, SignalDropped, Signaled, TimedOut
-from mesh.extensions.tasks.journal.errors import UnfitValue
-from mesh.extensions.tasks.journal.status import Outcome
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, Deadline, filled_in, outcome_of
+from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import Received, Receiving, SignalDropped, Signaled, TimedOut
+from gossamer.mesh.extensions.tasks.journal.errors import UnfitValue
+from gossamer.mesh.extensions.tasks.journal.status import Outcome
 
 log = escaping_logger("gossamer.tasks")
 

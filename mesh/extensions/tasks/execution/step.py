@@ -14,34 +14,41 @@ from typing import Any
 
 from msgspec import Raw
 
-from crdt.typed.hints import Unresolved
-from mesh.base.error_texts import leaves
-from mesh.base.errors import HandlerFailed
-from mesh.base.loggers import escaping_logger
-from mesh.base.retry_hints import is_fatal
-from mesh.core.function_threads import call_as_simulated_process
-from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
-from mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
-from mesh.extensions.tasks.execution.call_sites import CallSite
-from mesh.extensions.tasks.execution.forgotten import is_unstarted
-from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, outcome_of, read_value, require_kind
-from mesh.extensions.tasks.execution.outcomes import deliver
-from mesh.extensions.tasks.execution.replay import Operation, bounded_names
-from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.execution.step_options import Policy, is_excused
-from mesh.extensions.tasks.execution.step_process import StepProcess, pack
-from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
-from mesh.extensions.tasks.journal import failures, values
-from mesh.extensions.tasks.journal.entries import Cleared, OnceStarted, Reading, StepCompleted, StepFailed, TryFailed
-from mesh.extensions.tasks.journal.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
-from mesh.extensions.tasks.journal.spans import step_span
-from mesh.extensions.tasks.journal.status import Outcome
-from mesh.messaging.content.spans import Span
-from mesh.transport.tasks import OBSERVER, start_later
+from gossamer.crdt.typed.hints import Unresolved
+from gossamer.mesh.base.error_texts import leaves
+from gossamer.mesh.base.errors import HandlerFailed
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.retry_hints import is_fatal
+from gossamer.mesh.core.function_threads import call_as_simulated_process
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
+from gossamer.mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.call_sites import CallSite
+from gossamer.mesh.extensions.tasks.execution.forgotten import is_unstarted
+from gossamer.mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, outcome_of, read_value, require_kind
+from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
+from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
+from gossamer.mesh.extensions.tasks.execution.step_options import Policy, is_excused
+from gossamer.mesh.extensions.tasks.execution.step_process import StepProcess, pack
+from gossamer.mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
+from gossamer.mesh.extensions.tasks.journal import failures, values
+from gossamer.mesh.extensions.tasks.journal.entries import (
+    Cleared,
+    OnceStarted,
+    Reading,
+    StepCompleted,
+    StepFailed,
+    TryFailed,
+)
+from gossamer.mesh.extensions.tasks.journal.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
+from gossamer.mesh.extensions.tasks.journal.spans import step_span
+from gossamer.mesh.extensions.tasks.journal.status import Outcome
+from gossamer.mesh.messaging.content.spans import Span
+from gossamer.transport.tasks import OBSERVER, start_later
 
 SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a larger schema is left out
 # The methods in these modules return the type of ``returns=``, and ``call_each`` a list of that.
-CALL_MODULES = ("mesh.shared_methods", "mesh.node", "mesh.extensions.namespaces.namespace")
+CALL_MODULES = ("gossamer.mesh.shared_methods", "gossamer.mesh.node", "gossamer.mesh.extensions.namespaces.namespace")
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
 log = escaping_logger("gossamer.tasks")

@@ -9,13 +9,13 @@ from math import inf
 from random import Random
 from typing import Any, ParamSpec, TypeVar, overload
 
-from mesh.base import error_texts
-from mesh.base.durations import positive_seconds, seconds, to_seconds
-from mesh.base.retry_hints import rate_limit_s
-from mesh.extensions.agents.errors import ProvidersBusy
-from mesh.extensions.agents.task_function import RETRIES
-from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
-from mesh.transport.backoff import pause_after
+from gossamer.mesh.base import error_texts
+from gossamer.mesh.base.durations import positive_seconds, seconds, to_seconds
+from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.extensions.agents.errors import ProvidersBusy
+from gossamer.mesh.extensions.agents.task_function import RETRIES
+from gossamer.mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
+from gossamer.transport.backoff import pause_after
 
 PAUSE_MIN_S = 0.1  # where no count limits the tries, each of which adds to the journal
 EXACT_PAUSES = 4  # so a short outage is retried on a predictable schedule

@@ -20,11 +20,11 @@ from typing import Any
 
 import msgspec
 
-from mesh.core.function_threads import as_runtime_error
-from mesh.extensions.tasks.journal.errors import Fatal, TookTooLong, Uncertain, UnfitValue
-from mesh.transport.runtime.worker_process import is_python
-from mesh.transport.system import step_program
-from mesh.transport.system.processes import ChildProcess
+from gossamer.mesh.core.function_threads import as_runtime_error
+from gossamer.mesh.extensions.tasks.journal.errors import Fatal, TookTooLong, Uncertain, UnfitValue
+from gossamer.transport.runtime.worker_process import is_python
+from gossamer.transport.system import step_program
+from gossamer.transport.system.processes import ChildProcess
 
 START_S = 300.0  # for the imports of the function's module, which may load a model; a guess
 EXIT_S = 5.0  # for a killed process to disappear

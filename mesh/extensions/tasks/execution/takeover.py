@@ -6,12 +6,12 @@ not count against the task.
 
 from __future__ import annotations
 
-from mesh.core.extension import Context
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.scheduling.decisions import DEATHS_MAX
-from mesh.transport.base import Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.scheduling.decisions import DEATHS_MAX
+from gossamer.transport.base import Timer
+from gossamer.transport.identity import NodeId
 
 BLOCKED_OWNER_S = 45.0  # outlasts a blocking request with the usual timeout of 30 s
 TURN_S = 300.0  # the longest that one suspect without progress keeps the others waiting; a guess

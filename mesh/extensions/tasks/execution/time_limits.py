@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import NamedTuple
 
-from mesh.extensions.tasks.journal.errors import TookTooLong
+from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
 
 ROUNDING_S = 1e-6  # a smaller rest counts as none, since a timer for it might not move the clock
 EXCUSED_MAX_S = 3600.0  # per attempt, so that a step that asks full providers for ever still times out

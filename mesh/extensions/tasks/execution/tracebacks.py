@@ -7,15 +7,15 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import Any
 
-from mesh.base.escaping import escape_lines
-from mesh.base.loggers import FIELDS
-from mesh.messaging.content.spans import Span
+from gossamer.mesh.base.escaping import escape_lines
+from gossamer.mesh.base.loggers import FIELDS
+from gossamer.mesh.messaging.content.spans import Span
 
 BYTES_MAX = 6000  # its end is kept, where the error was raised
 PART_CHARS_MAX = BYTES_MAX // 4  # length of one frame or message, so that a long message does not displace all frames
 FRAMES_MAX = 30
 ELLIPSIS = "…"
-_ENGINE = ("mesh.extensions.tasks.", "mesh.core.function_threads")
+_ENGINE = ("gossamer.mesh.extensions.tasks.", "gossamer.mesh.core.function_threads")
 
 
 def traceback_of(error: BaseException) -> str:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from msgspec import Raw
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.execution.attempt_parts import Phase
-from mesh.extensions.tasks.execution.children import Children
-from mesh.extensions.tasks.execution.operations import outcome_of
-from mesh.extensions.tasks.execution.outcomes import deliver
-from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.journal.entries import UndoRecorded
-from mesh.extensions.tasks.journal.status import Outcome
-from mesh.extensions.tasks.journal.submission import Submission
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.attempt_parts import Phase
+from gossamer.mesh.extensions.tasks.execution.children import Children
+from gossamer.mesh.extensions.tasks.execution.operations import outcome_of
+from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.journal.entries import UndoRecorded
+from gossamer.mesh.extensions.tasks.journal.status import Outcome
+from gossamer.mesh.extensions.tasks.journal.submission import Submission
 
 log = escaping_logger("gossamer.tasks")
 

@@ -10,31 +10,31 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.core.metrics import EMPTY, Fill
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.runner import Runner
-from mesh.extensions.agents.task_function import TaskFunction, choose
-from mesh.extensions.records.wire import Header, decode_row
-from mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
-from mesh.extensions.tasks.execution.children import EngineAccess
-from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.run import TaskRun
-from mesh.extensions.tasks.execution.running_steps import running_steps
-from mesh.extensions.tasks.execution.takeover import Quarantine
-from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.entries import Ended, LateResult, StepCompleted
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken
-from mesh.extensions.tasks.scheduling.slots import Slots
-from mesh.extensions.tasks.store.key_settlement import KeySettlement
-from mesh.messaging.content.received import Request
-from mesh.protocol.facts import EventLoopBlocked, Fact
-from mesh.transport.base import Timer
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.metrics import EMPTY, Fill
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.runner import Runner
+from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
+from gossamer.mesh.extensions.records.wire import Header, decode_row
+from gossamer.mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
+from gossamer.mesh.extensions.tasks.execution.children import EngineAccess
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.run import TaskRun
+from gossamer.mesh.extensions.tasks.execution.running_steps import running_steps
+from gossamer.mesh.extensions.tasks.execution.takeover import Quarantine
+from gossamer.mesh.extensions.tasks.journal import failures
+from gossamer.mesh.extensions.tasks.journal.entries import Ended, LateResult, StepCompleted
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.extensions.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken
+from gossamer.mesh.extensions.tasks.scheduling.slots import Slots
+from gossamer.mesh.extensions.tasks.store.key_settlement import KeySettlement
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.mesh.protocol.facts import EventLoopBlocked, Fact
+from gossamer.transport.base import Timer
+from gossamer.transport.identity import NodeId
 
 GATHER_S = 0.002  # slots that become free within this time are one message
 ANSWER_S = 1.0  # how long a coordinator may take to confirm that message

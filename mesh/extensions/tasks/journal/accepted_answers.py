@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from crdt.typed.schema_reader import Schema, choices_of, is_binary, kinds_of, options_of
+from gossamer.crdt.typed.schema_reader import Schema, choices_of, is_binary, kinds_of, options_of
 
 DEPTH_MAX = 2  # levels of fields and items that are described, since a type may contain itself
 CHARS_MAX = 1000

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from mesh.extensions.tasks.journal.entries import UndoEnded
-from mesh.extensions.tasks.journal.operation_names import shown_names
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded
+from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
 def failed_once(status: Status) -> str | None:

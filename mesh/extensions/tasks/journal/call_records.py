@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal.entries import CallDiffered, CallDigested
+from gossamer.mesh.extensions.tasks.journal.entries import CallDiffered, CallDigested
 
 Digests: TypeAlias = dict[str, bytes]
 """The digests of the arguments of one call, by a path such as "argument 1.amount"."""

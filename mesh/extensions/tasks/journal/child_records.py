@@ -11,7 +11,14 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal.entries import Asked, ChildAnswered, ChildAsked, ChildEnded, ChildHeld, ChildStarted
+from gossamer.mesh.extensions.tasks.journal.entries import (
+    Asked,
+    ChildAnswered,
+    ChildAsked,
+    ChildEnded,
+    ChildHeld,
+    ChildStarted,
+)
 
 
 @dataclass(frozen=True, slots=True)

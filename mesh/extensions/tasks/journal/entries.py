@@ -24,9 +24,9 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Raw
 
-from mesh.extensions.tasks.journal.failures import Failure
-from mesh.extensions.tasks.journal.large_values import shown
-from mesh.trust.principal import Principal
+from gossamer.mesh.extensions.tasks.journal.failures import Failure
+from gossamer.mesh.extensions.tasks.journal.large_values import shown
+from gossamer.mesh.trust.principal import Principal
 
 PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
 Priority: TypeAlias = Literal["high", "normal", "low"]

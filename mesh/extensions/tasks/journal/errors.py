@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crdt.core.root_errors import MayHaveHappened, TryAgain, UsageError
-from mesh.base.errors import MeshError
-from mesh.transport.errors import ValueRefused
+from gossamer.crdt.core.root_errors import MayHaveHappened, TryAgain, UsageError
+from gossamer.mesh.base.errors import MeshError
+from gossamer.transport.errors import ValueRefused
 
 NO_RETRY = "A retry of its parent does not run it again"  # in the error of a child
 HOW_TO_RESOLVE = (

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from mesh.extensions.tasks.journal.status import TaskEvent
+from gossamer.mesh.extensions.tasks.journal.status import TaskEvent
 
 
 class _EventId(NamedTuple):

@@ -6,7 +6,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from mesh.extensions.tasks.journal.entries import Parked, Preference
+from gossamer.mesh.extensions.tasks.journal.entries import Parked, Preference
 
 State: TypeAlias = Literal[
     "created",

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Protocol
 
-from mesh.extensions.tasks.journal.entries import Command, Ended, JournalEntry
-from mesh.extensions.tasks.journal.interface import Source
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.entries import Command, Ended, JournalEntry
+from gossamer.mesh.extensions.tasks.journal.interface import Source
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
 class Journals(Protocol):

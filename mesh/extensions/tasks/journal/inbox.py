@@ -7,8 +7,8 @@ from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from mesh.extensions.tasks.journal.entries import Received, Receiving, Signaled
-from mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.journal.entries import Received, Receiving, Signaled
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
 
 QUEUED_MAX = 1000  # signals that a task has not received; a guess, far above a burst of webhooks
 QUEUED_BYTES_MAX = 16 << 20

@@ -10,12 +10,12 @@ from typing import Any, Protocol
 
 from msgspec import Raw
 
-from mesh.extensions.records.wire import LINE_BYTES_MAX, Term
-from mesh.extensions.tasks.journal.entries import NOTHING, JournalEntry, encode, stored_of, with_stored
-from mesh.extensions.tasks.journal.errors import UnfitValue
-from mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
-from mesh.extensions.tasks.journal.status import Status
-from mesh.transport.tasks import start_later
+from gossamer.mesh.extensions.records.wire import LINE_BYTES_MAX, Term
+from gossamer.mesh.extensions.tasks.journal.entries import NOTHING, JournalEntry, encode, stored_of, with_stored
+from gossamer.mesh.extensions.tasks.journal.errors import UnfitValue
+from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.transport.tasks import start_later
 
 GATHER_S = 0.05  # an entry that no caller waits for is delayed by this time, so that others can be sent with it
 BACKLOG_BYTES_MAX = 64 << 20  # size of entries that no majority has yet

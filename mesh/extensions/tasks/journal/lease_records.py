@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from mesh.extensions.tasks.journal.entries import Leased, LeaseEnded, LockMissed, WriteResult
-from mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.entries import Leased, LeaseEnded, LockMissed, WriteResult
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 
 LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: its critical section has no results, and restarts
 FAILED_BLOCK = f"{TIMER}failed block/"  # with a token, in ``clears``: the task failed while holding that lock

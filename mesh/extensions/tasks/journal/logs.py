@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.tasks.journal.advice import advice_on
-from mesh.extensions.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested, Signaled
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.tasks.journal.advice import advice_on
+from gossamer.mesh.extensions.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested, Signaled
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 log = escaping_logger("gossamer.tasks")
 

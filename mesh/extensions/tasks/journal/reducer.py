@@ -10,9 +10,9 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal import retries, rewind
-from mesh.extensions.tasks.journal.advice import undo_failure
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.tasks.journal import retries, rewind
+from gossamer.mesh.extensions.tasks.journal.advice import undo_failure
+from gossamer.mesh.extensions.tasks.journal.entries import (
     NOTHING,
     Accepted,
     Answered,
@@ -78,12 +78,12 @@ from mesh.extensions.tasks.journal.entries import (
     UndoRecorded,
     UndoStarted,
 )
-from mesh.extensions.tasks.journal.head import State
-from mesh.extensions.tasks.journal.inbox import Signal
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.refusals import refusal_of
-from mesh.extensions.tasks.journal.status import KEEP_MS, Attempt, Outcome, OutcomeEntry, Status, TaskEvent
-from mesh.extensions.tasks.journal.timeline import CAUSES, NODE_IS_LEAVING, command_text, start_text
+from gossamer.mesh.extensions.tasks.journal.head import State
+from gossamer.mesh.extensions.tasks.journal.inbox import Signal
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of
+from gossamer.mesh.extensions.tasks.journal.status import KEEP_MS, Attempt, Outcome, OutcomeEntry, Status, TaskEvent
+from gossamer.mesh.extensions.tasks.journal.timeline import CAUSES, NODE_IS_LEAVING, command_text, start_text
 
 # An owner that writes one of these has got beyond the replay, so the task is no longer held.
 _Advance: TypeAlias = (

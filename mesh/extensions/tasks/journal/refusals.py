@@ -5,10 +5,10 @@ The caller of a command and every reader of the journal use these rules, so all 
 
 from __future__ import annotations
 
-from crdt.core.root_errors import UsageError
-from mesh.base.errors import MeshError
-from mesh.extensions.tasks.journal import rewind
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.crdt.core.root_errors import UsageError
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.tasks.journal import rewind
+from gossamer.mesh.extensions.tasks.journal.entries import (
     Accepted,
     Answered,
     Command,
@@ -16,8 +16,8 @@ from mesh.extensions.tasks.journal.entries import (
     Resolved,
     Signaled,
 )
-from mesh.extensions.tasks.journal.errors import NotUncertain, SignalsFull, TaskOver
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.errors import NotUncertain, SignalsFull, TaskOver
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
 def refusal_of(status: Status, command: Command) -> MeshError | None:

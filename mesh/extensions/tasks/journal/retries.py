@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal import rewind
-from mesh.extensions.tasks.journal.entries import Ended, Joined, StepFailed, TimedOut
-from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE
-from mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
+from gossamer.mesh.extensions.tasks.journal import rewind
+from gossamer.mesh.extensions.tasks.journal.entries import Ended, Joined, StepFailed, TimedOut
+from gossamer.mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE
+from gossamer.mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
 
 
 def reopen(status: Status, text: str) -> None:

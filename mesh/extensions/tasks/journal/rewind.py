@@ -10,11 +10,18 @@ from collections.abc import Collection
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from mesh.extensions.tasks.journal.entries import ChildCreated, Joined, Sampled, StepCompleted, StepFailed, UndoRecorded
-from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK
+from gossamer.mesh.extensions.tasks.journal.entries import (
+    ChildCreated,
+    Joined,
+    Sampled,
+    StepCompleted,
+    StepFailed,
+    UndoRecorded,
+)
+from gossamer.mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.journal.status import Status
+    from gossamer.mesh.extensions.tasks.journal.status import Status
 
 NAMES_SHOWN = 10
 

@@ -12,9 +12,9 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from hashlib import blake2b
 from typing import NamedTuple, Protocol
 
-from mesh.base.span_tree import STATE
-from mesh.extensions.tasks.journal.status import Status
-from mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans, between_in, error_text
+from gossamer.mesh.base.span_tree import STATE
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans, between_in, error_text
 
 _TASK_ID = re.compile("[0-9a-f]{20}")
 _TIME_DIGITS = 12  # the hex digits of a trace id that hold the time; the other 20 hold the id of the task

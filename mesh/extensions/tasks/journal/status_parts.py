@@ -11,8 +11,8 @@ from typing import NamedTuple
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal.child_records import ChildQuestions
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.tasks.journal.child_records import ChildQuestions
+from gossamer.mesh.extensions.tasks.journal.entries import (
     FIRED_TIMERS_MAX,
     Asked,
     AttemptFailed,
@@ -28,7 +28,7 @@ from mesh.extensions.tasks.journal.entries import (
     TimerStarted,
     TryFailed,
 )
-from mesh.extensions.tasks.journal.operation_names import CANCEL, is_unnamed
+from gossamer.mesh.extensions.tasks.journal.operation_names import CANCEL, is_unnamed
 
 
 @dataclass(slots=True)

@@ -9,17 +9,17 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crdt.typed.fields import has_fields
-from crdt.typed.hints import Unresolved
-from mesh.base.durations import positive_seconds, seconds
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.agents.parameters import ArgumentsRefused
-from mesh.extensions.agents.records import check_word
-from mesh.extensions.records.wire import Place
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import NOTHING, PRIORITIES, Preference, Priority, Role
-from mesh.extensions.tasks.journal.errors import UnfitValue
-from mesh.messaging.content.spans import parent_text
+from gossamer.crdt.typed.fields import has_fields
+from gossamer.crdt.typed.hints import Unresolved
+from gossamer.mesh.base.durations import positive_seconds, seconds
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
+from gossamer.mesh.extensions.agents.records import check_word
+from gossamer.mesh.extensions.records.wire import Place
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import NOTHING, PRIORITIES, Preference, Priority, Role
+from gossamer.mesh.extensions.tasks.journal.errors import UnfitValue
+from gossamer.mesh.messaging.content.spans import parent_text
 
 VERSION_CHARS_MAX = 64
 SIGNAL_CHARS_MAX = 200

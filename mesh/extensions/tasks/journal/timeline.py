@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal, TypeAlias
 
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.tasks.journal.entries import (
     Accepted,
     Answered,
     AnswerSeen,
@@ -37,7 +37,7 @@ from mesh.extensions.tasks.journal.entries import (
     TryFailed,
     UndoEnded,
 )
-from mesh.extensions.tasks.journal.operation_names import NAMED, TIMER
+from gossamer.mesh.extensions.tasks.journal.operation_names import NAMED, TIMER
 
 ENTRIES_MAX = 2000  # a status holds at most this many entries for its timeline, and then drops the older half
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from mesh.extensions.tasks.journal.entries import UndoEnded, UndoRecorded
+from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded, UndoRecorded
 
 
 @dataclass(slots=True)

@@ -19,21 +19,21 @@ from typing import Any, ForwardRef, Literal, NamedTuple, Union, get_args, get_or
 
 import msgspec
 
-from crdt.typed.conversion import Mismatch
-from crdt.typed.converter import converter_of
-from crdt.typed.defaults import Keys, Made, is_equal, made_parts, with_parts
-from crdt.typed.fields import TYPES_CACHED, fields_of, has_fields
-from crdt.typed.hints import annotations_of, resolved, type_name, with_self
-from crdt.typed.loose import convert_loosely
-from crdt.typed.packing import describe, is_as_wanted, pack, unpack
-from crdt.typed.plain import SCALARS, plain
-from crdt.typed.round_trip import changes, is_damage, refuse_losses
-from crdt.typed.schema_reader import kind_of, parts_of, takes
-from crdt.typed.validation import validate
-from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.accepted_answers import accepted_answers
-from mesh.extensions.tasks.journal.entries import Reading
+from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.converter import converter_of
+from gossamer.crdt.typed.defaults import Keys, Made, is_equal, made_parts, with_parts
+from gossamer.crdt.typed.fields import TYPES_CACHED, fields_of, has_fields
+from gossamer.crdt.typed.hints import annotations_of, resolved, type_name, with_self
+from gossamer.crdt.typed.loose import convert_loosely
+from gossamer.crdt.typed.packing import describe, is_as_wanted, pack, unpack
+from gossamer.crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.round_trip import changes, is_damage, refuse_losses
+from gossamer.crdt.typed.schema_reader import kind_of, parts_of, takes
+from gossamer.crdt.typed.validation import validate
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.tasks.journal import failures
+from gossamer.mesh.extensions.tasks.journal.accepted_answers import accepted_answers
+from gossamer.mesh.extensions.tasks.journal.entries import Reading
 
 TEXT_CHARS_MAX = 1000  # length of the reason in an error, which may quote a large value
 

@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.extensions.records.task_names import id_of as id_of
+from gossamer.mesh.extensions.records.task_names import id_of as id_of
 
 OFFER = "mesh/tasks/offer"
 FREE = "mesh/tasks/free"

@@ -16,18 +16,18 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from mesh.base.errors import MeshError, NoHandler
-from mesh.base.loggers import escaping_logger
-from mesh.base.waits import wait_for_event
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.extensions.agents.directory import Directory
-from mesh.extensions.records.wire import CREATED, Header, Row, encode
-from mesh.extensions.tasks.journal.entries import Ended, StateChanged
-from mesh.extensions.tasks.journal.head import ENDED, Head
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.wire import (
+from gossamer.mesh.base.errors import MeshError, NoHandler
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.agents.directory import Directory
+from gossamer.mesh.extensions.records.wire import CREATED, Header, Row, encode
+from gossamer.mesh.extensions.tasks.journal.entries import Ended, StateChanged
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.wire import (
     FREE,
     HELD,
     HELD_MAX,
@@ -40,7 +40,7 @@ from mesh.extensions.tasks.journal.wire import (
     Taken,
     Waiting,
 )
-from mesh.extensions.tasks.scheduling.decisions import (
+from gossamer.mesh.extensions.tasks.scheduling.decisions import (
     Assign,
     Compensate,
     Decision,
@@ -51,16 +51,16 @@ from mesh.extensions.tasks.scheduling.decisions import (
     decide,
     open_head,
 )
-from mesh.extensions.tasks.scheduling.finisher import Finisher
-from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
-from mesh.extensions.tasks.scheduling.node_failures import NodeFailures
-from mesh.extensions.tasks.scheduling.open_task import Agent, OpenTask, node_id
-from mesh.extensions.tasks.scheduling.queue import Candidates, Kind, Queue
-from mesh.extensions.tasks.scheduling.slots import AT_ONCE
-from mesh.extensions.tasks.store.store import TaskStore
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep, next_of
+from gossamer.mesh.extensions.tasks.scheduling.finisher import Finisher
+from gossamer.mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+from gossamer.mesh.extensions.tasks.scheduling.node_failures import NodeFailures
+from gossamer.mesh.extensions.tasks.scheduling.open_task import Agent, OpenTask, node_id
+from gossamer.mesh.extensions.tasks.scheduling.queue import Candidates, Kind, Queue
+from gossamer.mesh.extensions.tasks.scheduling.slots import AT_ONCE
+from gossamer.mesh.extensions.tasks.store.store import TaskStore
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep, next_of
 
 SLOTS_FRESH_S = 5.0  # guess: an older report that an agent is full sends no task to an outdated runner
 MEMBERS_FEW = 32  # above this, changes of members are handled only while this node keeps an open record

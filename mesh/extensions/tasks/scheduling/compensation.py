@@ -12,20 +12,20 @@ from contextlib import suppress
 from random import Random
 from typing import Protocol
 
-from mesh.base.errors import MeshError
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.extensions.tasks.api.handle import TaskHandle
-from mesh.extensions.tasks.journal.advice import undo_failure
-from mesh.extensions.tasks.journal.child_records import Child
-from mesh.extensions.tasks.journal.entries import UndoEnded, UndoRecorded, UndoStarted
-from mesh.extensions.tasks.journal.errors import TaskFailed, TaskOver, UnknownTask
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.submission import Submission
-from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep
-from mesh.trust.principal import Principal
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.journal.advice import undo_failure
+from gossamer.mesh.extensions.tasks.journal.child_records import Child
+from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded, UndoRecorded, UndoStarted
+from gossamer.mesh.extensions.tasks.journal.errors import TaskFailed, TaskOver, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.mesh.trust.principal import Principal
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.upkeep import Upkeep
 
 POLL_S = 0.05  # the first pause while a child still runs; it doubles
 POLL_MAX_S = 5.0

@@ -7,10 +7,10 @@ from typing import Literal, TypeAlias
 
 from msgspec.structs import replace
 
-from mesh.extensions.tasks.journal.entries import Ended
-from mesh.extensions.tasks.journal.errors import NOW_PRIVATE
-from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
-from mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, KEEP_MS
+from gossamer.mesh.extensions.tasks.journal.entries import Ended
+from gossamer.mesh.extensions.tasks.journal.errors import NOW_PRIVATE
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
+from gossamer.mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, KEEP_MS
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
 SILENCES_MAX = 10  # the same for owners that fell silent and returned: the task may block their event loop

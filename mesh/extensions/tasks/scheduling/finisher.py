@@ -8,17 +8,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mesh.core.extension import Context
-from mesh.extensions.agents.directory import Directory
-from mesh.extensions.tasks.journal.entries import Ended
-from mesh.extensions.tasks.journal.head import ENDED, Head
-from mesh.extensions.tasks.journal.history import History
-from mesh.extensions.tasks.journal.logs import audit_end, log_end
-from mesh.extensions.tasks.journal.spans import task_span
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
-from mesh.extensions.tasks.scheduling.open_task import OpenTask
-from mesh.extensions.tasks.store.store import TaskStore
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.directory import Directory
+from gossamer.mesh.extensions.tasks.journal.entries import Ended
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head
+from gossamer.mesh.extensions.tasks.journal.history import History
+from gossamer.mesh.extensions.tasks.journal.logs import audit_end, log_end
+from gossamer.mesh.extensions.tasks.journal.spans import task_span
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+from gossamer.mesh.extensions.tasks.scheduling.open_task import OpenTask
+from gossamer.mesh.extensions.tasks.store.store import TaskStore
 
 
 @dataclass(frozen=True, slots=True)

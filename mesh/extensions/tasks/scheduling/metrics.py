@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from mesh.core.metrics import EMPTY, Fill, Histogram, Labels, Metrics, Series
+from gossamer.mesh.core.metrics import EMPTY, Fill, Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.scheduling.pending_count import PendingCount
-    from mesh.extensions.tasks.scheduling.queue import Queue
+    from gossamer.mesh.extensions.tasks.scheduling.pending_count import PendingCount
+    from gossamer.mesh.extensions.tasks.scheduling.queue import Queue
 
 TASK = ("namespace", "task")
 ENDS = ("completed", "failed", "canceled", "rejected")

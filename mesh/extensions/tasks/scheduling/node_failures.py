@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from mesh.extensions.agents.breakers import FAILURES_MIN, Breakers
-from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
+from gossamer.mesh.extensions.agents.breakers import FAILURES_MIN, Breakers
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
 
 PAUSE_UNIT_S = 5.0  # so a pause lasts from 10 s to 160 s, unless other nodes complete tasks sooner (a guess)
 RETRYING_S = 10.0  # longer than the default retries of a step take

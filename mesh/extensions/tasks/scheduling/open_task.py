@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from mesh.extensions.records.wire import Header
-from mesh.extensions.tasks.journal.head import ENDED, Head
-from mesh.extensions.tasks.scheduling.decisions import Owner
-from mesh.extensions.tasks.scheduling.queue import Kind
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.records.wire import Header
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head
+from gossamer.mesh.extensions.tasks.scheduling.decisions import Owner
+from gossamer.mesh.extensions.tasks.scheduling.queue import Kind
+from gossamer.transport.identity import NodeId
 
 node_id = lru_cache(4096)(NodeId.parse)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.records.members import Members
-from mesh.extensions.tasks.journal.errors import TasksFull
-from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.members import Members
+from gossamer.mesh.extensions.tasks.journal.errors import TasksFull
+from gossamer.mesh.messaging.content.received import Request
+from gossamer.transport.identity import NodeId
 
 PENDING_MAX = 10_000  # per namespace; beyond it something is wrong, and more of them only cost memory
 DELAYED_MAX = 100_000  # per namespace; each is in its keepers' memory, and is checked once a second

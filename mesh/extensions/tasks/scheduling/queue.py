@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from heapq import heapify, heappop, heappush
 from typing import NamedTuple, TypeVar
 
-from mesh.extensions.tasks.journal.entries import Preference
-from mesh.extensions.tasks.journal.wire import Order
+from gossamer.mesh.extensions.tasks.journal.entries import Preference
+from gossamer.mesh.extensions.tasks.journal.wire import Order
 
 A = TypeVar("A")
 STALE_MAX = 256  # up to this number of removed tasks, rebuilding the heaps is not worth its cost

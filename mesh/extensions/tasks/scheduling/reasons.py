@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import NamedTuple
 
-from mesh.extensions.agents.records import AgentRecord
-from mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, State, restored_state
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.scheduling.open_task import node_id
-from mesh.extensions.tasks.scheduling.queue import Kind
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.agents.records import AgentRecord
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, State, restored_state
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.scheduling.open_task import node_id
+from gossamer.mesh.extensions.tasks.scheduling.queue import Kind
+from gossamer.transport.identity import NodeId
 
 NAMES_SHOWN = 5
 LAST_S = 253_402_300_799  # the end of the year 9999, which is the last one of a datetime

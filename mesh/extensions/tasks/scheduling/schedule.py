@@ -11,19 +11,19 @@ from contextlib import suppress
 from typing import Any, Protocol
 from zlib import crc32
 
-from mesh.base.clock_steps import is_unset
-from mesh.base.errors import MeshError, StorageFault
-from mesh.base.loggers import escaping_logger
-from mesh.core.extension import Context
-from mesh.extensions.agents.cron import when
-from mesh.extensions.agents.task_function import TaskFunction
-from mesh.extensions.records.clock import SharedClock
-from mesh.extensions.records.task_names import RESTORED_AT, SCHEDULES
-from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.extensions.tasks.api.handle import TaskHandle
-from mesh.extensions.tasks.journal.errors import KeyTaken, UnknownTask
-from mesh.extensions.tasks.journal.wire import id_of
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.clock_steps import is_unset
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.cron import when
+from gossamer.mesh.extensions.agents.task_function import TaskFunction
+from gossamer.mesh.extensions.records.clock import SharedClock
+from gossamer.mesh.extensions.records.task_names import RESTORED_AT, SCHEDULES
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.journal.errors import KeyTaken, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.transport.upkeep import Upkeep
 
 SPACE = SCHEDULES
 MAKE_UP_AFTER_S = 5.0  # a node that is late hears from the others before it makes up for anything

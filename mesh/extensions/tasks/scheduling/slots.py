@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from math import inf
 
-from mesh.base.loggers import escaping_logger
-from mesh.extensions.agents.runner import Runner
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.agents.runner import Runner
 
 AT_ONCE = 64  # where the agent has no limit of its own (a guess: such tasks mostly wait for other programs)
 STUCK_S = 30.0  # a warning is logged when no waiting task gets a slot in this time

@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from mesh.extensions.records.log import is_committed, rank
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.wire import Answer, Code, Find, Header
-from mesh.extensions.tasks.journal.entries import Ended
-from mesh.extensions.tasks.journal.head import Head, decode_head
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.records.log import is_committed, rank
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.wire import Answer, Code, Find, Header
+from gossamer.mesh.extensions.tasks.journal.entries import Ended
+from gossamer.mesh.extensions.tasks.journal.head import Head, decode_head
+from gossamer.transport.identity import NodeId
 
 DROPPED_KEEP_MS = 1  # marks the end of a duplicate in stored journals, so it must not change
 

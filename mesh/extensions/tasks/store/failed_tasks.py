@@ -7,19 +7,19 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
-from mesh.base.errors import MeshError, StorageFault
-from mesh.base.loggers import escaping_logger
-from mesh.base.setting_names import how_to_set
-from mesh.core.extension import Context
-from mesh.extensions.records.index import size_of
-from mesh.extensions.records.keeper import bytes_max_of
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.retention import REPORT_EVERY_S
-from mesh.extensions.records.wire import Header
-from mesh.extensions.tasks.journal.entries import Ended
-from mesh.extensions.tasks.journal.head import decode_head
-from mesh.extensions.tasks.journal.interface import TaskJournal
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.base.errors import MeshError, StorageFault
+from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.base.setting_names import how_to_set
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.index import size_of
+from gossamer.mesh.extensions.records.keeper import bytes_max_of
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.retention import REPORT_EVERY_S
+from gossamer.mesh.extensions.records.wire import Header
+from gossamer.mesh.extensions.tasks.journal.entries import Ended
+from gossamer.mesh.extensions.tasks.journal.head import decode_head
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
+from gossamer.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 5.0
 SEAL_S = 10.0  # a record whose keepers take longer is tried again at the next check

@@ -12,20 +12,20 @@ from typing import Any, Protocol
 from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
 
-from mesh.base.error_values import EXPECTED, from_value, to_value
-from mesh.base.errors import Closed, MeshError, ValueRefused
-from mesh.core.extension import Context
-from mesh.extensions.agents.large_values import CHUNK_BYTES, VALUE_BYTES_MAX
-from mesh.extensions.records.rights import WRITE_RECORDS
-from mesh.extensions.records.task_names import FORWARD
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Command
-from mesh.extensions.tasks.journal.history import History, Journals
-from mesh.extensions.tasks.journal.large_values import large_of
-from mesh.extensions.tasks.journal.submission import Submission
-from mesh.extensions.tasks.journal.wire import id_of
-from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need
+from gossamer.mesh.base.error_values import EXPECTED, from_value, to_value
+from gossamer.mesh.base.errors import Closed, MeshError, ValueRefused
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.large_values import CHUNK_BYTES, VALUE_BYTES_MAX
+from gossamer.mesh.extensions.records.rights import WRITE_RECORDS
+from gossamer.mesh.extensions.records.task_names import FORWARD
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import Command
+from gossamer.mesh.extensions.tasks.journal.history import History, Journals
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.trust.policy import Need
+from gossamer.transport.identity import NodeId
 
 WRITERS_MAX = 3  # how many writers a reader tries
 ANSWER_S = 30.0  # above the time for which a writer waits for a majority

@@ -11,9 +11,9 @@ from contextlib import suppress
 
 import msgspec
 
-from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.extensions.consensus.base.backend import (
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.consensus.base.backend import (
     TIMEOUT_S,
     Backend,
     Compare,
@@ -23,10 +23,10 @@ from mesh.extensions.consensus.base.backend import (
     StoredKey,
     Transaction,
 )
-from mesh.extensions.consensus.base.errors import OutcomeUnknown, needed_for, no_quorum
-from mesh.extensions.records.log import is_majority
-from mesh.extensions.records.records import Records, RecordSearch
-from mesh.extensions.records.wire import Config
+from gossamer.mesh.extensions.consensus.base.errors import OutcomeUnknown, needed_for, no_quorum
+from gossamer.mesh.extensions.records.log import is_majority
+from gossamer.mesh.extensions.records.records import Records, RecordSearch
+from gossamer.mesh.extensions.records.wire import Config
 
 PREFIX = b"tasks/"
 WHAT = "submitting an exclusive task with a key"

@@ -11,20 +11,20 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh.core.extension import UNREACHED, Context
-from mesh.extensions.records.electorate import ABSENT_S, awaited, electors
-from mesh.extensions.records.errors import NotWritten
-from mesh.extensions.records.events import TaskDuplicated
-from mesh.extensions.records.log import stamp_of
-from mesh.extensions.records.members import COPIES, NAMES_MAX
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.wire import Header
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
-from mesh.extensions.tasks.journal.entries import KeyAwaited, KeySearch, KeySettled
-from mesh.extensions.tasks.store.duplicates import dropped, is_dropped
-from mesh.extensions.tasks.store.record_journal import RecordJournal
-from mesh.transport.backoff import Backoff
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.core.extension import UNREACHED, Context
+from gossamer.mesh.extensions.records.electorate import ABSENT_S, awaited, electors
+from gossamer.mesh.extensions.records.errors import NotWritten
+from gossamer.mesh.extensions.records.events import TaskDuplicated
+from gossamer.mesh.extensions.records.log import stamp_of
+from gossamer.mesh.extensions.records.members import COPIES, NAMES_MAX
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.wire import Header
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from gossamer.mesh.extensions.tasks.journal.entries import KeyAwaited, KeySearch, KeySettled
+from gossamer.mesh.extensions.tasks.store.duplicates import dropped, is_dropped
+from gossamer.mesh.extensions.tasks.store.record_journal import RecordJournal
+from gossamer.transport.backoff import Backoff
+from gossamer.transport.upkeep import Upkeep
 
 AGAIN_S = 0.1  # the first pause between searches; a change of members ends every pause
 AGAIN_MAX_S = 5.0

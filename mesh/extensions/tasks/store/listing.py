@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any, get_args
 
 from msgspec.structs import replace
 
-from mesh.base.durations import to_seconds
-from mesh.core.membership import Member
-from mesh.extensions.records.labels import Query
-from mesh.extensions.tasks.journal.entries import PRIORITIES
-from mesh.extensions.tasks.journal.head import ENDED, Head, State
+from gossamer.mesh.base.durations import to_seconds
+from gossamer.mesh.core.membership import Member
+from gossamer.mesh.extensions.records.labels import Query
+from gossamer.mesh.extensions.tasks.journal.entries import PRIORITIES
+from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head, State
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.store.store import TaskStore
+    from gossamer.mesh.extensions.tasks.store.store import TaskStore
 
 STATES: tuple[State, ...] = get_args(State)
 OPEN_STATES = tuple(state for state in STATES if state not in ENDED)

@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 from msgspec import Raw
 
-from mesh.extensions.records.errors import NotWritten
-from mesh.extensions.records.log import rank
-from mesh.extensions.records.reader import EntryLine
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
-from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.records.errors import NotWritten
+from gossamer.mesh.extensions.records.log import rank
+from gossamer.mesh.extensions.records.reader import EntryLine
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from gossamer.mesh.extensions.tasks.journal.entries import (
     Answered,
     Asked,
     Cancelled,
@@ -39,14 +39,14 @@ from mesh.extensions.tasks.journal.entries import (
     stored_of,
     with_stored,
 )
-from mesh.extensions.tasks.journal.head import decode_head
-from mesh.extensions.tasks.journal.interface import TaskJournal, Write
-from mesh.extensions.tasks.journal.large_values import Large, reference
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.store.record_source import GetBlob, RecordSource
-from mesh.transport.backoff import pause_after
-from mesh.transport.upkeep import Upkeep
+from gossamer.mesh.extensions.tasks.journal.head import decode_head
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal, Write
+from gossamer.mesh.extensions.tasks.journal.large_values import Large, reference
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.store.record_source import GetBlob, RecordSource
+from gossamer.transport.backoff import pause_after
+from gossamer.transport.upkeep import Upkeep
 
 AGAIN_S = 0.03  # the first pause between tries; a change of members ends every pause
 AGAIN_MAX_S = 1.0

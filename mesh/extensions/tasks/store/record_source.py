@@ -7,17 +7,17 @@ from typing import Any
 
 from msgspec import Raw
 
-from mesh.core.extension import Context
-from mesh.extensions.records.reader import RecordReader
-from mesh.extensions.records.records import Records
-from mesh.extensions.records.wire import Watch
-from mesh.extensions.storage.errors import UnknownRecord
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, Submitted, decode
-from mesh.extensions.tasks.journal.head import Head, decode_head
-from mesh.extensions.tasks.journal.interface import Source
-from mesh.extensions.tasks.journal.large_values import large_of
-from mesh.extensions.tasks.store.duplicates import Record, find_all, is_dropped
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.records.reader import RecordReader
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.records.wire import Watch
+from gossamer.mesh.extensions.storage.errors import UnknownRecord
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.entries import Ended, JournalEntry, Submitted, decode
+from gossamer.mesh.extensions.tasks.journal.head import Head, decode_head
+from gossamer.mesh.extensions.tasks.journal.interface import Source
+from gossamer.mesh.extensions.tasks.journal.large_values import large_of
+from gossamer.mesh.extensions.tasks.store.duplicates import Record, find_all, is_dropped
 
 GetBlob = Callable[[str], Awaitable[bytes]]
 

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.input.options import PathName, ServerOption
-from mesh.cli.process.plugin import Plugin
+from gossamer.mesh.cli.input.options import PathName, ServerOption
+from gossamer.mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from mesh import Node
-    from mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.cli.process.up_options import UpOptions
+    from gossamer.mesh.node import Node
 
 
 _FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}
@@ -42,19 +42,19 @@ class YjsPlugin(Plugin):
     )
 
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
-        from mesh.extensions.yjs.cli.rooms import YjsOptions
+        from gossamer.mesh.extensions.yjs.cli.rooms import YjsOptions
 
         self._rooms = YjsOptions.read(given)
         self._limits = options.settings["yjs"]
         return options
 
     def check(self, options: UpOptions, name: str, data: Path) -> None:
-        from mesh.extensions.yjs.cli.rooms import prepare_rooms
+        from gossamer.mesh.extensions.yjs.cli.rooms import prepare_rooms
 
         prepare_rooms(self._rooms, self._limits)
 
     async def prepare(self, until_exit: AsyncExitStack) -> None:
-        from mesh.extensions.yjs.cli.rooms import prepare_rooms
+        from gossamer.mesh.extensions.yjs.cli.rooms import prepare_rooms
 
         self._open = prepare_rooms(self._rooms, self._limits)
 

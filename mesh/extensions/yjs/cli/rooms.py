@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import ClassVar
 
-from mesh.control.errors import ControlError, Misused
-from mesh.core.node import CoreNode
-from mesh.extensions.http.cli.options import ServerOptions, listening, read_access
-from mesh.extensions.http.limits import Limits
-from mesh.extensions.yjs.limits import DEFAULTS, RoomLimits
+from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.http.cli.options import ServerOptions, listening, read_access
+from gossamer.mesh.extensions.http.limits import Limits
+from gossamer.mesh.extensions.yjs.limits import DEFAULTS, RoomLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,7 +34,7 @@ def prepare_rooms(
         return lambda node: nullcontext()
     if find_spec("pycrdt") is None:
         raise ControlError("--yjs needs an optional dependency", "run pip install '.[yjs]' in the gossamer checkout")
-    from mesh.extensions.yjs.cli.server import YjsServer
+    from gossamer.mesh.extensions.yjs.cli.server import YjsServer
 
     # All clients may share one token, and reconnect at once. Their rechecks count as requests too.
     rates = Limits(requests_per_s=limits.connections_max, burst=limits.connections_max)

@@ -8,18 +8,18 @@ from contextlib import asynccontextmanager, suppress
 
 from aiohttp import web
 
-from crdt.core.root_errors import MeshError
-from mesh.core.node import CoreNode
-from mesh.extensions.http.access import Access
-from mesh.extensions.http.admission import Refused
-from mesh.extensions.http.refusal_log import RefusalLog
-from mesh.extensions.http.server import serving_app
-from mesh.extensions.yjs.connection import Permit, close_socket
-from mesh.extensions.yjs.limits import RoomLimits
-from mesh.extensions.yjs.rights import RoomRights
-from mesh.extensions.yjs.rooms import SPACE, Rooms
-from mesh.extensions.yjs.sockets import AiohttpSocket, read_origins
-from mesh.extensions.yjs.wire import CloseCode
+from gossamer.crdt.core.root_errors import MeshError
+from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.extensions.http.access import Access
+from gossamer.mesh.extensions.http.admission import Refused
+from gossamer.mesh.extensions.http.refusal_log import RefusalLog
+from gossamer.mesh.extensions.http.server import serving_app
+from gossamer.mesh.extensions.yjs.connection import Permit, close_socket
+from gossamer.mesh.extensions.yjs.limits import RoomLimits
+from gossamer.mesh.extensions.yjs.rights import RoomRights
+from gossamer.mesh.extensions.yjs.rooms import SPACE, Rooms
+from gossamer.mesh.extensions.yjs.sockets import AiohttpSocket, read_origins
+from gossamer.mesh.extensions.yjs.wire import CloseCode
 
 RECHECK_S = 5.0  # how long a connection outlasts its token or grant
 

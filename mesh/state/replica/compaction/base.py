@@ -19,16 +19,16 @@ from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
-from crdt.core.block_deltas import Delta
-from crdt.core.blocks import unshared
-from crdt.engine.holes import with_lost
-from crdt.engine.paging import Maps, blocks_in, maps_in
-from mesh.protocol.effects import Head, Held, Slot
-from mesh.state.base import records
-from mesh.state.disk import pieces
-from mesh.state.disk.write_limits import COMMIT_BYTES
-from mesh.state.replica.compaction import deltas, pruning
-from mesh.state.replica.model.actions import (
+from gossamer.crdt.core.block_deltas import Delta
+from gossamer.crdt.core.blocks import unshared
+from gossamer.crdt.engine.holes import with_lost
+from gossamer.crdt.engine.paging import Maps, blocks_in, maps_in
+from gossamer.mesh.protocol.effects import Head, Held, Slot
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import pieces
+from gossamer.mesh.state.disk.write_limits import COMMIT_BYTES
+from gossamer.mesh.state.replica.compaction import deltas, pruning
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     Deciding,
     Feed,
@@ -45,13 +45,13 @@ from mesh.state.replica.model.actions import (
     TransactionEnd,
     Write,
 )
-from mesh.state.replica.model.log import BOTTOM, UNKNOWN_HASH
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.model.stored_blocks import BlockDamaged, StoredBlocks, sources_of
-from mesh.transport.base import SECOND, KeyRange, Put, StorageFault
-from mesh.transport.identity import SIGNATURE_BYTES, Origin
-from mesh.transport.spool import Bytes
+from gossamer.mesh.state.replica.model.log import BOTTOM, UNKNOWN_HASH
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.model.stored_blocks import BlockDamaged, StoredBlocks, sources_of
+from gossamer.transport.base import SECOND, KeyRange, Put, StorageFault
+from gossamer.transport.identity import SIGNATURE_BYTES, Origin
+from gossamer.transport.spool import Bytes
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction or a rebuild is running
 PAGED_COMMIT_BYTES = 4 << 20  # large, since each commit waits for a turn of the loop, and a bulk load leaves few

@@ -9,14 +9,14 @@ The unpaged part, which is the document without its large maps, is encoded whole
 
 from __future__ import annotations
 
-from crdt.engine.paging import Checkpoint, has_large_maps
-from mesh.state.replica.model.actions import Deciding, Seal
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import PendingCompaction, SpaceState
-from mesh.transport.base import StorageFault
-from mesh.transport.frame import SignedFrame, parse, parse_stub
-from mesh.transport.identity import Origin
+from gossamer.crdt.engine.paging import Checkpoint, has_large_maps
+from gossamer.mesh.state.replica.model.actions import Deciding, Seal
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import PendingCompaction, SpaceState
+from gossamer.transport.base import StorageFault
+from gossamer.transport.frame import SignedFrame, parse, parse_stub
+from gossamer.transport.identity import Origin
 
 # An unpaged part up to these sizes is encoded on the loop, in about 30 ms. Otherwise a thread replays the frames.
 UNPAGED_BYTES_MAX = 512 << 10  # in the last base

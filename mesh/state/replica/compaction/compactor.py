@@ -14,22 +14,22 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from crdt.engine.holes import as_compacted
-from crdt.engine.paging import maps_in
-from crdt.engine.rewrite_cost import rewrite_cost
-from mesh.protocol.effects import Head, Slot
-from mesh.state.base import records
-from mesh.state.disk import pieces
-from mesh.state.replica.compaction import base, checkpoints
-from mesh.state.replica.model.actions import Actions, LogSaved, Reindex, Start, TransactionEnd, YieldTurn
-from mesh.state.replica.model.log import Log, read_frames
-from mesh.state.replica.model.replay import compact_frames
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.spooled_logs import SpooledLogs
-from mesh.state.replica.model.state import PendingCompaction, SpaceState
-from mesh.transport.base import Put, Records, StorageFault
-from mesh.transport.frame import parse
-from mesh.transport.identity import Origin
+from gossamer.crdt.engine.holes import as_compacted
+from gossamer.crdt.engine.paging import maps_in
+from gossamer.crdt.engine.rewrite_cost import rewrite_cost
+from gossamer.mesh.protocol.effects import Head, Slot
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import pieces
+from gossamer.mesh.state.replica.compaction import base, checkpoints
+from gossamer.mesh.state.replica.model.actions import Actions, LogSaved, Reindex, Start, TransactionEnd, YieldTurn
+from gossamer.mesh.state.replica.model.log import Log, read_frames
+from gossamer.mesh.state.replica.model.replay import compact_frames
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.spooled_logs import SpooledLogs
+from gossamer.mesh.state.replica.model.state import PendingCompaction, SpaceState
+from gossamer.transport.base import Put, Records, StorageFault
+from gossamer.transport.frame import parse
+from gossamer.transport.identity import Origin
 
 READ_BYTES = 4 << 20  # one compaction reads this many bytes of frames, or twice the size of the base if that is more
 REWRITTEN_MULTIPLE = 2  # a compaction may rewrite this many bytes of blocks for each byte that it frees

@@ -15,11 +15,11 @@ from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from crdt.core.block_deltas import Delta, delta_of
-from crdt.core.blocks import Block, Read, index_at
-from crdt.engine.paging import Maps
-from mesh.state.disk.write_limits import WriteLimits
-from mesh.state.replica.model.stored_blocks import StoredBlocks
+from gossamer.crdt.core.block_deltas import Delta, delta_of
+from gossamer.crdt.core.blocks import Block, Read, index_at
+from gossamer.crdt.engine.paging import Maps
+from gossamer.mesh.state.disk.write_limits import WriteLimits
+from gossamer.mesh.state.replica.model.stored_blocks import StoredBlocks
 
 EXPANDED_BYTES_MAX = 4 << 20  # in one commit, unless it needs more to fit
 

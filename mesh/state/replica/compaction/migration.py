@@ -13,15 +13,15 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from crdt.core.blocks import Block
-from crdt.engine import conversion
-from crdt.engine.paging import blocks_in
-from mesh.state.replica.compaction import base
-from mesh.state.replica.model.actions import Deciding, Reindex, TransactionEnd
-from mesh.state.replica.model.bundle import BundleWriter
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import StorageFault
+from gossamer.crdt.core.blocks import Block
+from gossamer.crdt.engine import conversion
+from gossamer.crdt.engine.paging import blocks_in
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.model.actions import Deciding, Reindex, TransactionEnd
+from gossamer.mesh.state.replica.model.bundle import BundleWriter
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import StorageFault
 
 STEP_BYTES = 512 << 10  # size of blocks: about 8,000 small records, which a compaction or a stop has to wait for
 STEP_MULTIPLE = 1  # a step converts at least this multiple of the size of the base, which it writes again

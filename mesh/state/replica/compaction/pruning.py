@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import islice
 
-from mesh.protocol.effects import Head, Pruned
-from mesh.state.replica.model.actions import Actions, Feed
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.identity import Origin
+from gossamer.mesh.protocol.effects import Head, Pruned
+from gossamer.mesh.state.replica.model.actions import Actions, Feed
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.identity import Origin
 
 BASE_BYTES_PER_LOG = 32 << 10  # guess: pruning one log justifies rewriting this much of a base
 

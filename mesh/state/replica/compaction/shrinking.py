@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from mesh.state.replica.compaction import base, checkpoints, compactor
-from mesh.state.replica.model.actions import Actions, Deciding, Pause, Rebuild, Seal, Start, TransactionEnd
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import SECOND, StorageFault
+from gossamer.mesh.state.replica.compaction import base, checkpoints, compactor
+from gossamer.mesh.state.replica.model.actions import Actions, Deciding, Pause, Rebuild, Seal, Start, TransactionEnd
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import SECOND, StorageFault
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction or a rebuild is running
 BYTES_MIN = 64 << 10  # a smaller space is not worth it

@@ -11,8 +11,8 @@ from __future__ import annotations
 import hashlib
 import re
 
-from crdt.core.blocks import DIGEST_BYTES
-from mesh.base.messages import CHUNK_BYTES_MAX, OFFERED_CHUNKS_MAX
+from gossamer.crdt.core.blocks import DIGEST_BYTES
+from gossamer.mesh.base.messages import CHUNK_BYTES_MAX, OFFERED_CHUNKS_MAX
 
 LEAST_BYTES = 8 << 10  # size of a chunk; a smaller one would waste less at an interruption, but lengthen the offer
 SPREAD = 4  # a chunk ends at this multiple of its least size, even if the content has no boundary

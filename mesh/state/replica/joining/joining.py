@@ -14,17 +14,17 @@ from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
-from crdt import LogClosed
-from crdt.core.blocks import Read
-from crdt.core.paged import no_blocks
-from crdt.engine.events import Event
-from crdt.engine.snapshot import read as read_snapshot
-from mesh.protocol.effects import Head, Held
-from mesh.protocol.reasons import DropReason
-from mesh.state.replica.compaction import base
-from mesh.state.replica.joining.new_document import NewDocument, catch_up, notify_watches, replace
-from mesh.state.replica.logs import backup, forks, own_log, retirement
-from mesh.state.replica.model.actions import (
+from gossamer.crdt import LogClosed
+from gossamer.crdt.core.blocks import Read
+from gossamer.crdt.core.paged import no_blocks
+from gossamer.crdt.engine.events import Event
+from gossamer.crdt.engine.snapshot import read as read_snapshot
+from gossamer.mesh.protocol.effects import Head, Held
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.joining.new_document import NewDocument, catch_up, notify_watches, replace
+from gossamer.mesh.state.replica.logs import backup, forks, own_log, retirement
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     Deciding,
     EmitDropped,
@@ -38,16 +38,16 @@ from mesh.state.replica.model.actions import (
     Start,
     TransactionEnd,
 )
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.replay import compact_frames
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.spooled_logs import SpooledLogs
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.repair import salvage
-from mesh.transport.base import SECOND, Records, StorageFault
-from mesh.transport.frame import span_of
-from mesh.transport.identity import NodeId, Origin
-from mesh.transport.spool import Spools
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.replay import compact_frames
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.spooled_logs import SpooledLogs
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.repair import salvage
+from gossamer.transport.base import SECOND, Records, StorageFault
+from gossamer.transport.frame import span_of
+from gossamer.transport.identity import NodeId, Origin
+from gossamer.transport.spool import Spools
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction is running, or the base is not on disk yet
 FULL_PAUSE_NS = 60 * SECOND  # after a snapshot has not fitted the volume; each attempt costs traffic, and blocks writes

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-from mesh.state.replica.compaction import base
-from mesh.state.replica.model.actions import Actions, Pause, Save, TransactionEnd, Write
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import SECOND, StorageFault
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.model.actions import Actions, Pause, Save, TransactionEnd, Write
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import SECOND, StorageFault
 
 AGAIN_NS = SECOND // 4  # how often it checks whether a join or a compaction has ended
 

@@ -11,12 +11,12 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
 
-from crdt import Document, Event
-from mesh.base.state_config import FRAME_OPERATIONS
-from mesh.state.base import records
-from mesh.state.disk import pieces
-from mesh.state.replica.compaction import base as bases
-from mesh.state.replica.model.actions import (
+from gossamer.crdt import Document, Event
+from gossamer.mesh.base.state_config import FRAME_OPERATIONS
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import pieces
+from gossamer.mesh.state.replica.compaction import base as bases
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     Deciding,
     Notify,
@@ -27,15 +27,15 @@ from mesh.state.replica.model.actions import (
     TransactionEnd,
     YieldTurn,
 )
-from mesh.state.replica.model.log import read_frames
-from mesh.state.replica.model.replay import Replay
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.spooled_logs import SpooledLogs
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.model.stored_blocks import BlockDamaged
-from mesh.transport.base import Records, StorageFault
-from mesh.transport.frame import SignedFrame, parse
-from mesh.transport.identity import Origin
+from gossamer.mesh.state.replica.model.log import read_frames
+from gossamer.mesh.state.replica.model.replay import Replay
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.spooled_logs import SpooledLogs
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.model.stored_blocks import BlockDamaged
+from gossamer.transport.base import Records, StorageFault
+from gossamer.transport.frame import SignedFrame, parse
+from gossamer.transport.identity import Origin
 
 TAIL_OPERATIONS = 1024  # the most that ``catch_up`` applies on the event loop, which takes 10 ms
 COMPARE_STEPS = 256  # the steps in one turn when the old and the new document are compared, which take 2 ms

@@ -12,15 +12,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-from mesh.base.errors import SpaceReadOnly, SpaceRestoring
-from mesh.protocol.effects import Head, Held
-from mesh.protocol.facts import StateDamaged
-from mesh.state.replica.compaction import base
-from mesh.state.replica.joining import joining
-from mesh.state.replica.joining.new_document import NewDocument, catch_up, notify_watches, replace
-from mesh.state.replica.logs.own_log import on_damaged
-from mesh.state.replica.logs.rejected_writes import report_stuck
-from mesh.state.replica.model.actions import (
+from gossamer.mesh.base.errors import SpaceReadOnly, SpaceRestoring
+from gossamer.mesh.protocol.effects import Head, Held
+from gossamer.mesh.protocol.facts import StateDamaged
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.joining import joining
+from gossamer.mesh.state.replica.joining.new_document import NewDocument, catch_up, notify_watches, replace
+from gossamer.mesh.state.replica.logs.own_log import on_damaged
+from gossamer.mesh.state.replica.logs.rejected_writes import report_stuck
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     Deciding,
     EmitFact,
@@ -34,12 +34,12 @@ from mesh.state.replica.model.actions import (
     Seal,
     Start,
 )
-from mesh.state.replica.model.log import BOTTOM
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.model.stored_blocks import BlockDamaged
-from mesh.state.replica.repair import salvage
-from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.identity import Origin
+from gossamer.mesh.state.replica.model.log import BOTTOM
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.model.stored_blocks import BlockDamaged
+from gossamer.mesh.state.replica.repair import salvage
+from gossamer.transport.base import SECOND, StorageFault
+from gossamer.transport.identity import Origin
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction or a join is running
 

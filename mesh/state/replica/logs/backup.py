@@ -12,20 +12,20 @@ Writes to an unchecked log may belong to a second history.
 
 from __future__ import annotations
 
-from mesh.base.messages import Want
-from mesh.protocol.effects import Head, Held
-from mesh.state.base import records
-from mesh.state.replica.compaction import base
-from mesh.state.replica.logs import own_log, rejected_writes
-from mesh.state.replica.model.actions import Actions, Feed, Pause, Rebuild, SendToPeer, Start
-from mesh.state.replica.model.log import Log, follows
-from mesh.state.replica.model.provenance import CompactedFrames, Provenance
-from mesh.state.replica.model.replay import changes_of
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import SECOND
-from mesh.transport.frame import SignedFrame, parse, parse_stub
-from mesh.transport.identity import NodeId
+from gossamer.mesh.base.messages import Want
+from gossamer.mesh.protocol.effects import Head, Held
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.logs import own_log, rejected_writes
+from gossamer.mesh.state.replica.model.actions import Actions, Feed, Pause, Rebuild, SendToPeer, Start
+from gossamer.mesh.state.replica.model.log import Log, follows
+from gossamer.mesh.state.replica.model.provenance import CompactedFrames, Provenance
+from gossamer.mesh.state.replica.model.replay import changes_of
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import SECOND
+from gossamer.transport.frame import SignedFrame, parse, parse_stub
+from gossamer.transport.identity import NodeId
 
 ASK_AGAIN_NS = SECOND
 DISPUTE_NS = 10 * SECOND  # the time for a peer to prove another history; an honest peer needs far less

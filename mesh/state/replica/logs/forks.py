@@ -6,12 +6,12 @@ same predecessor. It is stored and sent as stubs, so it is small and does not de
 
 from __future__ import annotations
 
-from mesh.base.messages import Want
-from mesh.protocol.effects import Forked
-from mesh.protocol.facts import LogForked
-from mesh.state.base import records
-from mesh.state.replica.logs import backup, own_log, rejected_writes
-from mesh.state.replica.model.actions import (
+from gossamer.mesh.base.messages import Want
+from gossamer.mesh.protocol.effects import Forked
+from gossamer.mesh.protocol.facts import LogForked
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.logs import backup, own_log, rejected_writes
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     EmitFact,
     Feed,
@@ -22,11 +22,11 @@ from mesh.state.replica.model.actions import (
     SendToPeer,
     Write,
 )
-from mesh.state.replica.model.fork_proof import Proof, pack
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.frame import SignedFrame, parse
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.state.replica.model.fork_proof import Proof, pack
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.frame import SignedFrame, parse
+from gossamer.transport.identity import NodeId, Origin
 
 
 def is_proven(state: SpaceState, log: Log, seq: int) -> bool:

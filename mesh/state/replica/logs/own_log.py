@@ -6,13 +6,21 @@ numbers would be a fork.
 
 from __future__ import annotations
 
-from mesh.protocol.effects import Head
-from mesh.protocol.facts import LogRenewed, StateLost
-from mesh.state.base import records
-from mesh.state.replica.model.actions import Actions, Discard, EmitFact, FailWrites, Rebuild, TransactionEnd, Write
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.identity import Origin
+from gossamer.mesh.protocol.effects import Head
+from gossamer.mesh.protocol.facts import LogRenewed, StateLost
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.model.actions import (
+    Actions,
+    Discard,
+    EmitFact,
+    FailWrites,
+    Rebuild,
+    TransactionEnd,
+    Write,
+)
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.identity import Origin
 
 
 def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None) -> Actions:

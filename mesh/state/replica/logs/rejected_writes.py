@@ -13,20 +13,20 @@ from typing import Any
 
 import msgspec
 
-from crdt import CrdtError
-from crdt.core.causal import Op
-from crdt.core.hlc import LOGICAL_BITS
-from crdt.core.path import Step, as_steps
-from mesh.protocol.effects import Slot
-from mesh.protocol.facts import WritesLost
-from mesh.state.base import records
-from mesh.state.disk import pieces
-from mesh.state.replica.model.actions import Actions, EmitFact, Write
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.replay import changes_of
-from mesh.state.replica.model.snapshot import load
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.frame import SignedFrame, parse
+from gossamer.crdt import CrdtError
+from gossamer.crdt.core.causal import Op
+from gossamer.crdt.core.hlc import LOGICAL_BITS
+from gossamer.crdt.core.path import Step, as_steps
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.mesh.protocol.facts import WritesLost
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk import pieces
+from gossamer.mesh.state.replica.model.actions import Actions, EmitFact, Write
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.replay import changes_of
+from gossamer.mesh.state.replica.model.snapshot import load
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.frame import SignedFrame, parse
 
 REMEDY = "space.rejected_writes() lists them; write again what still matters, then space.clear_rejected_writes()"
 

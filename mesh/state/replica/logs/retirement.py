@@ -13,19 +13,28 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Collection, Sequence
 
-from crdt import LogClosed
-from crdt.engine.retirement import Barrier
-from mesh.base.errors import AccessDenied, BacklogFull, Closed, SpaceReadOnly
-from mesh.protocol.effects import Held
-from mesh.protocol.facts import WritesRefused
-from mesh.state.base import records
-from mesh.state.replica.logs import own_log, rejected_writes
-from mesh.state.replica.model.actions import Actions, EmitFact, Feed, Rebuild, Seal, TransactionEnd, Write, YieldTurn
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import StorageFault
-from mesh.transport.frame import SignedFrame, parse
-from mesh.transport.identity import NodeId, Origin
+from gossamer.crdt import LogClosed
+from gossamer.crdt.engine.retirement import Barrier
+from gossamer.mesh.base.errors import AccessDenied, BacklogFull, Closed, SpaceReadOnly
+from gossamer.mesh.protocol.effects import Held
+from gossamer.mesh.protocol.facts import WritesRefused
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.logs import own_log, rejected_writes
+from gossamer.mesh.state.replica.model.actions import (
+    Actions,
+    EmitFact,
+    Feed,
+    Rebuild,
+    Seal,
+    TransactionEnd,
+    Write,
+    YieldTurn,
+)
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import StorageFault
+from gossamer.transport.frame import SignedFrame, parse
+from gossamer.transport.identity import NodeId, Origin
 
 CLOSED_AT_ONCE = 256  # logs in one change, which names each in 70 bytes
 

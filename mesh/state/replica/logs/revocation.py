@@ -9,13 +9,13 @@ of a partition (``reports.py``), and the node that signed the revocation has not
 
 from __future__ import annotations
 
-from crdt.core.causal import Op
-from mesh.protocol.effects import Held
-from mesh.state.base import records
-from mesh.state.base.rights import UNLIMITED, is_own_entry
-from mesh.state.replica.compaction import base
-from mesh.state.replica.logs import own_log, retirement
-from mesh.state.replica.model.actions import (
+from gossamer.crdt.core.causal import Op
+from gossamer.mesh.protocol.effects import Held
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.rights import UNLIMITED, is_own_entry
+from gossamer.mesh.state.replica.compaction import base
+from gossamer.mesh.state.replica.logs import own_log, retirement
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     FailConfirms,
     FailFlushes,
@@ -28,10 +28,10 @@ from mesh.state.replica.model.actions import (
     TransactionEnd,
     Write,
 )
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.identity import Origin
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import SECOND, StorageFault
+from gossamer.transport.identity import Origin
 
 STATEMENTS_WAIT_NS = 2 * SECOND  # guess: by then a peer has sent the statements that it knew when it sent a frame
 ENDED = "the right to write it has ended"

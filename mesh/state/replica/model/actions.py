@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from crdt import Event as Changed
-from mesh.base.errors import MeshError
-from mesh.base.messages import LinkMessage
-from mesh.protocol.effects import Event, Slot
-from mesh.protocol.facts import Fact
-from mesh.protocol.reasons import DropReason
-from mesh.transport.base import KeyRange, Put
-from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import NodeId, Origin
+from gossamer.crdt import Event as Changed
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.messages import LinkMessage
+from gossamer.mesh.protocol.effects import Event, Slot
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.transport.base import KeyRange, Put
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import NodeId, Origin
 
 
 class Write(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from mesh.transport.spool import Bytes, Spool
+from gossamer.transport.spool import Bytes, Spool
 
 
 class Bundle(Mapping[bytes, bytes]):

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from mesh.base.messages import Evidence
-from mesh.protocol.effects import Slot
-from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub
-from mesh.transport.identity import Mesh, NodeId, Suite
+from gossamer.mesh.base.messages import Evidence
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub
+from gossamer.transport.identity import Mesh, NodeId, Suite
 
 RULE = "fork evidence must be two signed, conflicting frames of one log"
 

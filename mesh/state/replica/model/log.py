@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crdt.core.actors import shared
-from mesh.protocol.effects import Head, Slot, slot_of
-from mesh.state.base import records
-from mesh.state.replica.model.provenance import Provenance
-from mesh.transport.base import Records, Storage
-from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
+from gossamer.crdt.core.actors import shared
+from gossamer.mesh.protocol.effects import Head, Slot, slot_of
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.replica.model.provenance import Provenance
+from gossamer.transport.base import Records, Storage
+from gossamer.transport.frame import GENESIS, SignedFrame, parse, span_of
 
 BOTTOM = Head(0, GENESIS)  # the head of an empty log
 UNKNOWN_HASH = b"\xff" * len(GENESIS)  # stands for the last hash of a pruned log, which has no stub

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 
-from mesh.base.messages import LinkMessage
-from mesh.protocol.effects import Slot
-from mesh.transport.identity import NodeId, Origin
+from gossamer.mesh.base.messages import LinkMessage
+from gossamer.mesh.protocol.effects import Slot
+from gossamer.transport.identity import NodeId, Origin
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

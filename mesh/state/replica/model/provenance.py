@@ -17,9 +17,9 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from mesh.protocol.effects import Head
-from mesh.state.base import records
-from mesh.transport.base import KeyRange, Put, Storage
+from gossamer.mesh.protocol.effects import Head
+from gossamer.mesh.state.base import records
+from gossamer.transport.base import KeyRange, Put, Storage
 
 PREFIX_BYTES = 4  # this much of a frame's hash is recorded
 # Each start adds the frames that were on disk then, 10 kB at most by default. Once the prefixes have reached this

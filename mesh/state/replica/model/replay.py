@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from operator import le
 
-from crdt import Change, CrdtError, Document
-from crdt.core.blocks import Read
-from crdt.core.paged import no_blocks
-from crdt.engine.dropped import detach
-from crdt.engine.holes import as_compacted
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.spooled_logs import SpooledLogs
-from mesh.transport.frame import SignedFrame, parse_stub
-from mesh.transport.identity import Origin
-from mesh.transport.spool import Spool, Spools
+from gossamer.crdt import Change, CrdtError, Document
+from gossamer.crdt.core.blocks import Read
+from gossamer.crdt.core.paged import no_blocks
+from gossamer.crdt.engine.dropped import detach
+from gossamer.crdt.engine.holes import as_compacted
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.spooled_logs import SpooledLogs
+from gossamer.transport.frame import SignedFrame, parse_stub
+from gossamer.transport.identity import Origin
+from gossamer.transport.spool import Spool, Spools
 
 SMALL_BYTES_MAX = 512  # a frame up to this size caches its decoded changes
 

@@ -27,19 +27,19 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt import Change, CrdtError, Document
-from crdt.core.blocks import Block, Read
-from crdt.core.paged import no_blocks
-from crdt.engine import holes, paging
-from crdt.engine.holes import Coverage, HoleJoin, Holes
-from crdt.engine.paging import Checkpoint, MapPath, Maps
-from crdt.engine.snapshot import read as read_state
-from mesh.state.base.visitors import is_visitor
-from mesh.state.replica.model.bundle import BundleWriter
-from mesh.transport.errors import FrameInvalid, PeerFault
-from mesh.transport.frame import STUB_BYTES_MAX, SignedFrame, parse_stub
-from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Origin, Suite, verify
-from mesh.transport.spool import Bytes, Spool, Spools
+from gossamer.crdt import Change, CrdtError, Document
+from gossamer.crdt.core.blocks import Block, Read
+from gossamer.crdt.core.paged import no_blocks
+from gossamer.crdt.engine import holes, paging
+from gossamer.crdt.engine.holes import Coverage, HoleJoin, Holes
+from gossamer.crdt.engine.paging import Checkpoint, MapPath, Maps
+from gossamer.crdt.engine.snapshot import read as read_state
+from gossamer.mesh.state.base.visitors import is_visitor
+from gossamer.mesh.state.replica.model.bundle import BundleWriter
+from gossamer.transport.errors import FrameInvalid, PeerFault
+from gossamer.transport.frame import STUB_BYTES_MAX, SignedFrame, parse_stub
+from gossamer.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Origin, Suite, verify
+from gossamer.transport.spool import Bytes, Spool, Spools
 
 PURPOSE = b"snapshot"
 VERSION = 1

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from mesh.transport.frame import SignedFrame, parse
-from mesh.transport.identity import Origin
-from mesh.transport.spool import Spool, Spools
+from gossamer.transport.frame import SignedFrame, parse
+from gossamer.transport.identity import Origin
+from gossamer.transport.spool import Spool, Spools
 
 
 class SpooledLogs:

@@ -19,12 +19,12 @@ from itertools import chain
 from operator import attrgetter
 from typing import Literal, TypeAlias
 
-from crdt.core.block_deltas import Delta, decode_delta, encode_delta
-from crdt.core.blocks import DIGEST_BYTES, Block
-from crdt.engine.paging import Maps, blocks_in
-from mesh.protocol.generations import read_stream
-from mesh.state.base import records
-from mesh.transport.base import KeyRange, Put, Records, StorageFault
+from gossamer.crdt.core.block_deltas import Delta, decode_delta, encode_delta
+from gossamer.crdt.core.blocks import DIGEST_BYTES, Block
+from gossamer.crdt.engine.paging import Maps, blocks_in
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.base import records
+from gossamer.transport.base import KeyRange, Put, Records, StorageFault
 
 KEPT = b"kept"  # follows the stream in the key of the list of kept blocks, in the table ``spare``
 # What a join keeps: the chunks of its snapshot, the blocks that it fetches, and those that it shares with the base.

@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from crdt.core.actors import ActorTable
-from crdt.engine.holes import Holes, as_compacted
-from mesh.protocol.effects import Head
-from mesh.protocol.facts import StateRepaired
-from mesh.state.replica.compaction import base, checkpoints
-from mesh.state.replica.logs import retirement
-from mesh.state.replica.model.actions import (
+from gossamer.crdt.core.actors import ActorTable
+from gossamer.crdt.engine.holes import Holes, as_compacted
+from gossamer.mesh.protocol.effects import Head
+from gossamer.mesh.protocol.facts import StateRepaired
+from gossamer.mesh.state.replica.compaction import base, checkpoints
+from gossamer.mesh.state.replica.logs import retirement
+from gossamer.mesh.state.replica.model.actions import (
     Actions,
     Deciding,
     EmitFact,
@@ -26,12 +26,12 @@ from mesh.state.replica.model.actions import (
     Start,
     YieldTurn,
 )
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.repair import salvage
-from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.identity import NodeId, Origin, fingerprint
-from mesh.transport.spool import Bytes
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.repair import salvage
+from gossamer.transport.base import SECOND, StorageFault
+from gossamer.transport.identity import NodeId, Origin, fingerprint
+from gossamer.transport.spool import Bytes
 
 AGAIN_NS = SECOND // 4  # how often ``adopt`` checks whether the document has been rebuilt
 

@@ -13,13 +13,13 @@ The node's own latest writes are committed first, since the snapshot must not sp
 
 from __future__ import annotations
 
-from mesh.protocol.facts import StateDamaged
-from mesh.state.replica.compaction import base, checkpoints, compactor
-from mesh.state.replica.logs.backup import may_have_diverged
-from mesh.state.replica.model.actions import Actions, Deciding, EmitFact, Pause, Save, Seal, TransactionEnd
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.base import SECOND, StorageFault
+from gossamer.mesh.protocol.facts import StateDamaged
+from gossamer.mesh.state.replica.compaction import base, checkpoints, compactor
+from gossamer.mesh.state.replica.logs.backup import may_have_diverged
+from gossamer.mesh.state.replica.model.actions import Actions, Deciding, EmitFact, Pause, Save, Seal, TransactionEnd
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.base import SECOND, StorageFault
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction or rebuild is running, or writing to disk fails
 PEER_WAIT_NS = SECOND  # guess: a node that has started is linked to its peers within this time

@@ -19,12 +19,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crdt.core.marks import subject_of
-from crdt.engine.holes import Holes
-from mesh.protocol.generations import read_stream
-from mesh.state.base import records
-from mesh.state.disk.lost_data import HOLES, Loss, Losses, Place, is_one_record
-from mesh.state.replica.repair import salvage
+from gossamer.crdt.core.marks import subject_of
+from gossamer.crdt.engine.holes import Holes
+from gossamer.mesh.protocol.generations import read_stream
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.disk.lost_data import HOLES, Loss, Losses, Place, is_one_record
+from gossamer.mesh.state.replica.repair import salvage
 
 # A node does without these records. What it lacks of blocks is known from the holes.
 DISPENSABLE = frozenset(

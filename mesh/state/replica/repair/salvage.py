@@ -13,17 +13,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 
-from crdt.core.marks import subject_of
-from crdt.engine import holes
-from crdt.engine.holes import Coverage, HoleJoin, Holes
-from mesh.protocol.facts import StateDamaged, StateIncomplete
-from mesh.state.replica.compaction import compactor
-from mesh.state.replica.compaction.compactor import LogSpan
-from mesh.state.replica.logs import own_log
-from mesh.state.replica.model.actions import Actions, EmitFact, Seal
-from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
-from mesh.transport.identity import Origin, fingerprint
+from gossamer.crdt.core.marks import subject_of
+from gossamer.crdt.engine import holes
+from gossamer.crdt.engine.holes import Coverage, HoleJoin, Holes
+from gossamer.mesh.protocol.facts import StateDamaged, StateIncomplete
+from gossamer.mesh.state.replica.compaction import compactor
+from gossamer.mesh.state.replica.compaction.compactor import LogSpan
+from gossamer.mesh.state.replica.logs import own_log
+from gossamer.mesh.state.replica.model.actions import Actions, EmitFact, Seal
+from gossamer.mesh.state.replica.model.snapshot import Snapshot
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.transport.identity import Origin, fingerprint
 
 # Frames above holes are kept up to this multiple of ``absent_log_bytes_max``. Guess: by default that is 32 MiB, which a
 # start replays in some seconds.

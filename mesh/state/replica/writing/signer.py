@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.base.callbacks import log
-from mesh.base.state_config import StateConfig
-from mesh.state.disk.journal import Journal
-from mesh.transport.base import FRAME_BYTES_MAX, MILLISECOND, SECOND, Env, Timer
+from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.state.disk.journal import Journal
+from gossamer.transport.base import FRAME_BYTES_MAX, MILLISECOND, SECOND, Env, Timer
 
 BODY_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for header, stream name, signature and the array's own header
 BODY_BYTES_GOOD = 64 << 10  # enough to spread the signature's cost; a larger frame would delay other traffic

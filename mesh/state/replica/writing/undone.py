@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from mesh.base.errors import MeshError, WritesUndone
+from gossamer.mesh.base.errors import MeshError, WritesUndone
 
 
 class UndoneWrites:

@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from crdt import Change, LogClosed
-from crdt.engine.writer import CAUSES_FEW
-from mesh.base.errors import (
+from gossamer.crdt import Change, LogClosed
+from gossamer.crdt.engine.writer import CAUSES_FEW
+from gossamer.mesh.base.errors import (
     AccessDenied,
     BacklogFull,
     Closed,
@@ -25,24 +25,24 @@ from mesh.base.errors import (
     TransactionSpansAwait,
     read_only_clone,
 )
-from mesh.base.own_loop import check_home, running_caller
-from mesh.protocol.effects import Head, Held
-from mesh.state.base import records
-from mesh.state.base.services import Services
-from mesh.state.disk.journal import nothing
-from mesh.state.disk.volume import VolumeFull
-from mesh.state.replica.joining.rebuilding import rebuild_if_stale
-from mesh.state.replica.logs.own_log import take_back
-from mesh.state.replica.model.actions import Actions
-from mesh.state.replica.model.log import Log
-from mesh.state.replica.model.owner import ReplicaOwner
-from mesh.state.replica.model.state import SpaceState
-from mesh.state.replica.writing.signer import FrameBatcher
-from mesh.state.replica.writing.undone import UndoneWrites
-from mesh.transport.base import MILLISECOND, Put, StorageFault, Timer
-from mesh.transport.frame import SignedFrame, seal
-from mesh.transport.tasks import resolve_if_pending, settle_if_pending
-from mesh.trust.statements import is_own_space
+from gossamer.mesh.base.own_loop import check_home, running_caller
+from gossamer.mesh.protocol.effects import Head, Held
+from gossamer.mesh.state.base import records
+from gossamer.mesh.state.base.services import Services
+from gossamer.mesh.state.disk.journal import nothing
+from gossamer.mesh.state.disk.volume import VolumeFull
+from gossamer.mesh.state.replica.joining.rebuilding import rebuild_if_stale
+from gossamer.mesh.state.replica.logs.own_log import take_back
+from gossamer.mesh.state.replica.model.actions import Actions
+from gossamer.mesh.state.replica.model.log import Log
+from gossamer.mesh.state.replica.model.owner import ReplicaOwner
+from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.writing.signer import FrameBatcher
+from gossamer.mesh.state.replica.writing.undone import UndoneWrites
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.base import MILLISECOND, Put, StorageFault, Timer
+from gossamer.transport.frame import SignedFrame, seal
+from gossamer.transport.tasks import resolve_if_pending, settle_if_pending
 
 DELETE_S = 8.0  # guess: a flush waits this long for deletes to free a full volume
 STILL_FULL = "the disk is still full, so the delete is not stored yet. Delete more data before the node stops"

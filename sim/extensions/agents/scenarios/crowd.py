@@ -6,13 +6,16 @@ import asyncio
 from collections import Counter
 from typing import Any
 
-from mesh import Agent, MeshError, Node, ProvidersBusy
-from sim.base.verdict import Violated
-from sim.extensions.agents.checkers import AtMostOnce, is_directory_right
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.errors import ProvidersBusy
+from gossamer.mesh.node import Node
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.extensions.agents.checkers import AtMostOnce, is_directory_right
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 AT_ONCE = 8  # the concurrency limit of an agent
 CALLERS = 25  # per node

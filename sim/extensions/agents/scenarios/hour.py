@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from mesh import MeshError
-from sim.base.verdict import Violated
-from sim.extensions.agents.scenarios.agents import worker
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.extensions.agents.scenarios.agents import worker
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 HOUR_S = 3600.0
 CALL_EVERY_S = 0.5

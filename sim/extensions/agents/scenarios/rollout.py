@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from mesh import MeshError
-from sim.base.verdict import Violated
-from sim.extensions.agents.checkers import AtMostOnce, is_directory_right
-from sim.extensions.agents.scenarios.crowd import ONCE, clerk
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.extensions.agents.checkers import AtMostOnce, is_directory_right
+from gossamer.sim.extensions.agents.scenarios.crowd import ONCE, clerk
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 CALLERS = 3  # per node; too few to fill the agents, so even ProvidersBusy is a failure
 LISTED_WITHIN_S = 5.0

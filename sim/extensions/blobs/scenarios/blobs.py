@@ -13,13 +13,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from mesh import KeepersUnreachable, MeshError, NodeConfig, StateConfig, UnknownBlob
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
-from sim.base.verdict import Violated
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.core.config import NodeConfig
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 ROUNDS = 5
 CALLS = 4  # concurrent calls

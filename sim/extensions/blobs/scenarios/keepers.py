@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from mesh.base.placement import rank
-from mesh.extensions.blobs.extension import BlobsExtension
-from sim.base.verdict import Violated
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.placement import rank
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 COPIES = 3
 ROUNDS = 3

@@ -7,22 +7,22 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.errors import MeshError
-from mesh.extensions.consensus.base.errors import NoQuorum
-from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.extensions.consensus.group.group import Group
-from mesh.extensions.consensus.raft.interface import Role
-from mesh.extensions.consensus.raft.machine import Raft
-from sim.base.faults import Fault
-from sim.base.verdict import Violated
-from sim.chaos.draws import CORE, draw_plan
-from sim.chaos.nemesis import Nemesis
-from sim.extensions.consensus.checkers import RaftInvariants
-from sim.extensions.consensus.clients import ConsensusUsers, FencedResource
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.consensus.base.errors import NoQuorum
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.group.group import Group
+from gossamer.mesh.extensions.consensus.raft.interface import Role
+from gossamer.mesh.extensions.consensus.raft.machine import Raft
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.chaos.draws import CORE, draw_plan
+from gossamer.sim.chaos.nemesis import Nemesis
+from gossamer.sim.extensions.consensus.checkers import RaftInvariants
+from gossamer.sim.extensions.consensus.clients import ConsensusUsers, FencedResource
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 PROGRESS_S = 30.0  # links that a partition has closed must be dialled again
 ROUNDS = 3

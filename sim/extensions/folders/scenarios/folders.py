@@ -13,16 +13,16 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, TypeAlias
 
-from mesh import MeshError
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.pull import follow, pull
-from mesh.extensions.folders.push import Push
-from mesh.extensions.folders.source import scan
-from sim.base.verdict import Violated
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.pull import follow, pull
+from gossamer.mesh.extensions.folders.push import Push
+from gossamer.mesh.extensions.folders.source import scan
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 FOLDER = "site"
 ROUNDS = 6

@@ -7,14 +7,17 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from mesh import Agent, MeshError, Node, TaskContext
-from mesh.trust.statements import Access, Grant, Privacy, Statement, Withdrawal
-from sim.base.faults import Fault
-from sim.base.verdict import Violated
-from sim.checkers.wiretap import Wiretap, mark
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
+from gossamer.mesh.node import Node
+from gossamer.mesh.trust.statements import Access, Grant, Privacy, Statement, Withdrawal
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.wiretap import Wiretap, mark
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.world import World
 
 NAMESPACE = "hr"
 SPACE = "pay"
@@ -158,8 +161,8 @@ class Office:
                     self.tap.search(node.name, repr(await question(*arguments)).encode())
 
         # Imported here, so that the other scenarios can be listed without that extension.
-        from mesh.extensions.observe.metrics.control import AgentMetrics
-        from mesh.extensions.observe.tracing.control import ListTraces
+        from gossamer.mesh.extensions.observe.metrics.control import AgentMetrics
+        from gossamer.mesh.extensions.observe.tracing.control import ListTraces
 
         team = node.namespace(NAMESPACE)
         team.space(SPACE)

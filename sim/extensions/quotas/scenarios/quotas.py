@@ -6,13 +6,16 @@ import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
 
-from mesh import Fact, MeshError, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-from sim.base.verdict import Violated
-from sim.extensions.agents.checkers import QuotaChecker
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.agents.errors import QuotaExceeded
+from gossamer.mesh.extensions.quotas.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
+from gossamer.mesh.protocol.facts import Fact
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.extensions.agents.checkers import QuotaChecker
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 UNITS = 80  # in total
 CALLS = 12  # per period

@@ -7,13 +7,16 @@ from collections import Counter
 from contextlib import suppress
 from typing import Any
 
-from mesh import Agent, Node, TaskContext, Uncertain
-from mesh.client import Client
-from mesh.control.extension import ClientsExtension
-from sim.base.faults import Fault
-from sim.base.verdict import Violated
-from sim.scenario import scenario
-from sim.world import World
+from gossamer.mesh.client import Client
+from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
+from gossamer.mesh.extensions.tasks.journal.errors import Uncertain
+from gossamer.mesh.node import Node
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.scenario import scenario
+from gossamer.sim.world import World
 
 SECRET = "the secret of a world"
 ORDERS = 5  # per client

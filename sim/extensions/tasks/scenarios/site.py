@@ -13,14 +13,18 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from mesh import Agent, MeshError, Node, TaskContext, UnknownTask
-from mesh.base.state_config import StateConfig
-from mesh.extensions.blobs.blobs import BlobRef
-from mesh.extensions.storage.errors import UnknownBlob
-from sim.base.verdict import Violated
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.blobs.blobs import BlobRef
+from gossamer.mesh.extensions.storage.errors import UnknownBlob
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
+from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
+from gossamer.mesh.node import Node
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.world import World
 
 DAYS = 3
 DAY_S = 86_400

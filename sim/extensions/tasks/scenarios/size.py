@@ -12,13 +12,16 @@ from math import inf
 from statistics import median_low
 from typing import Any, NamedTuple
 
-from mesh import Agent, MeshError, Node, TaskContext
-from mesh.extensions.agents.extension import AgentsExtension
-from sim.base.verdict import Violated
-from sim.checkers.overlay import connected
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
+from gossamer.mesh.node import Node
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.checkers.overlay import connected
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.world import World
 
 FIRST_CALL_FRAMES = 20
 REPEATED_CALL_FRAMES = 4

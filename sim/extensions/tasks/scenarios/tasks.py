@@ -9,14 +9,18 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, cast
 
-from mesh import Agent, AlreadyAnswered, MeshError, Node, NotAsked, TaskContext, Uncertain
-from sim.base.faults import Fault
-from sim.base.verdict import Violated
-from sim.extensions.tasks.checkers import check_answers, check_ended
-from sim.node import SimNode
-from sim.scenario import scenario
-from sim.scenarios.split import everybody_sees_everybody
-from sim.world import World
+from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.extensions.agents.agent import Agent
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
+from gossamer.mesh.extensions.tasks.journal.errors import AlreadyAnswered, NotAsked, Uncertain
+from gossamer.mesh.node import Node
+from gossamer.sim.base.faults import Fault
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.extensions.tasks.checkers import check_answers, check_ended
+from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.world import World
 
 TASKS = 12
 STEPS = 6

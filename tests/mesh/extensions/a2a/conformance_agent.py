@@ -23,10 +23,10 @@ from a2a.types import AgentCard, AgentSkill
 from a2a.types import Part as OutsidePart
 from aiohttp import web
 
-from mesh.extensions.a2a.executor import A2AExecutorAgent
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.parts import to_value
-from mesh.extensions.gateway.http.outbound import Outbound
+from gossamer.mesh.extensions.a2a.executor import A2AExecutorAgent
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.parts import to_value
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound
 from tests.mesh.extensions.gateway.agents import two_nodes
 
 PUBLIC = "example.com"  # the kit names it for pushes that it does not look at

@@ -19,10 +19,10 @@ from a2a.utils.errors import InternalError, InvalidParamsError
 from a2a.utils.signing import InvalidSignaturesError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from mesh import Node, NodeId
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.parts import to_value
-from mesh.extensions.http.callers import Caller
+from gossamer import Node, NodeId
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.parts import to_value
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.mesh.extensions.gateway.agents import two_nodes, worker
 
 TOKEN = "0123456789abcdef"

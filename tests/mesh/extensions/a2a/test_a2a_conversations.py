@@ -16,10 +16,10 @@ pytest.importorskip("starlette", reason="needs gossamer[a2a]")
 
 import httpx
 
-from mesh import Agent, Call, Node
-from mesh.extensions.a2a import conversations
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.http.callers import Caller
+from gossamer import Agent, Call, Node
+from gossamer.mesh.extensions.a2a import conversations
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a_requests import CURRENT, body, said
 from tests.mesh.extensions.gateway.agents import ANY

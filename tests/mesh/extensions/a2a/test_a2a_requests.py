@@ -19,9 +19,9 @@ from a2a.compat.v0_3 import types as legacy
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from mesh import Agent, Part, TaskContext
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.gateway.http.outbound import Outbound
+from gossamer import Agent, Part, TaskContext
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import CARD
 from tests.mesh.extensions.gateway.agents import two_nodes

@@ -25,12 +25,12 @@ from a2a.utils.errors import InternalError, InvalidParamsError, TaskNotFoundErro
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from mesh import Agent, TaskContext
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.task_view import CONTROL
-from mesh.extensions.a2a.tasks import Tasks
-from mesh.extensions.gateway.http.outbound import Outbound
-from mesh.extensions.http.callers import Caller
+from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.task_view import CONTROL
+from gossamer.mesh.extensions.a2a.tasks import Tasks
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import TOKEN, answers, message
 from tests.mesh.extensions.gateway.agents import two_nodes
@@ -216,7 +216,7 @@ async def test_push_targets_are_told_once(clients: Any) -> None:
 
 
 async def test_a_push_target_that_was_away_is_told_and_delays_no_other(clients: Any, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.a2a.push.TRIES_S", (0.01,) * 10_000)
+    monkeypatch.setattr("gossamer.mesh.extensions.a2a.push.TRIES_S", (0.01,) * 10_000)
     one, other = clients
     told: dict[str, list[Any]] = {"here": [], "away": []}
     is_back = False
@@ -244,7 +244,7 @@ async def test_a_push_target_that_was_away_is_told_and_delays_no_other(clients: 
 
 
 async def test_a_push_goes_on_after_a_task_could_not_be_read(clients: Any, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.a2a.push.POLL_S", 0.05)
+    monkeypatch.setattr("gossamer.mesh.extensions.a2a.push.POLL_S", 0.05)
     one, other = clients
     events, refused, told = Tasks.events, list[str](), list[Any]()
 

@@ -17,8 +17,8 @@ from a2a.types import CancelTaskRequest, ListTasksRequest
 from agentscope.agent import A2AAgent
 from agentscope.message import UserMsg
 
-from mesh import Agent, TaskContext
-from mesh.extensions.a2a.gateway import A2AGateway
+from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 from tests.mesh.extensions.gateway.agents import two_nodes
 
 

@@ -24,12 +24,12 @@ from a2a.types import AgentCard, Message, Part, Role, TaskState
 from google.protobuf.json_format import MessageToDict, ParseDict
 from starlette.applications import Starlette
 
-from mesh import Node
-from mesh.extensions.a2a.executor import A2AExecutorAgent
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.gateway.backends.on_mesh import MeshBackend
-from mesh.extensions.gateway.http.server import address_of, listen, serving
-from mesh.extensions.http.callers import Caller
+from gossamer import Node
+from gossamer.mesh.extensions.a2a.executor import A2AExecutorAgent
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.gateway.backends.on_mesh import MeshBackend
+from gossamer.mesh.extensions.gateway.http.server import address_of, listen, serving
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import CARD, TOKEN
 from tests.mesh.extensions.gateway.agents import ANY, two_nodes

@@ -22,8 +22,8 @@ import httpx
 from a2a.client import A2AClientError, ClientCallContext, ClientConfig, create_client
 from a2a.types import SubscribeToTaskRequest, TaskState
 
-from mesh.extensions.a2a.task_view import CONTROL
-from mesh.extensions.demo.nodes import Cluster, NodeProcess, eventually
+from gossamer.mesh.extensions.a2a.task_view import CONTROL
+from gossamer.mesh.extensions.demo.nodes import Cluster, NodeProcess, eventually
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.a2a.test_a2a import message
 
@@ -31,7 +31,7 @@ KILLS = int(os.environ.get("GOSSAMER_KILLS", "50"))  # one costs about 5 s
 ITEMS = 40
 PROGRAM = f'''
 import asyncio
-from mesh import Agent, TaskContext
+from gossamer import Agent, TaskContext
 
 agent = Agent("counter")
 

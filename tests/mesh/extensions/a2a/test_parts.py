@@ -18,14 +18,14 @@ from a2a.types import Part as OutsidePart
 from google.protobuf.json_format import MessageToJson, Parse
 from google.protobuf.struct_pb2 import Value
 
-from crdt.typed.plain import plain as as_plain
-from mesh import Part
-from mesh.extensions.a2a.parts import from_a2a, to_a2a
-from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
-from mesh.extensions.agents.parameters import Parameters, schema_of
-from mesh.extensions.agents.results import marked
-from mesh.extensions.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
-from mesh.extensions.http.numbers import may_be_rounded
+from gossamer import Part
+from gossamer.crdt.typed.plain import plain as as_plain
+from gossamer.mesh.extensions.a2a.parts import from_a2a, to_a2a
+from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
+from gossamer.mesh.extensions.agents.parameters import Parameters, schema_of
+from gossamer.mesh.extensions.agents.results import marked
+from gossamer.mesh.extensions.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
+from gossamer.mesh.extensions.http.numbers import may_be_rounded
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(

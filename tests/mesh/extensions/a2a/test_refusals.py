@@ -10,7 +10,7 @@ import httpx
 from google.protobuf.json_format import MessageToDict
 
 from gossamer.a2a import A2AGateway
-from mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.mesh.extensions.a2a.test_a2a import message
 from tests.mesh.extensions.audit.test_callers import BEARER, TOKEN, Hall
 

@@ -14,8 +14,8 @@ pytest.importorskip("starlette", reason="needs gossamer[a2a]")
 
 import httpx
 
-from mesh import Agent, Node, Part, TaskContext
-from mesh.extensions.a2a.gateway import A2AGateway
+from gossamer import Agent, Node, Part, TaskContext
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a_requests import CURRENT, INVALID, body
 from tests.mesh.extensions.gateway.agents import ANY

@@ -16,12 +16,12 @@ from a2a.client import ClientConfig, create_client
 from a2a.types import CancelTaskRequest, SubscribeToTaskRequest, TaskState
 from a2a.utils.errors import InternalError, TaskNotFoundError, UnsupportedOperationError
 
-from mesh import Agent
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.streams import StreamsExtension
-from mesh.extensions.agents.results import Marked
-from mesh.extensions.gateway.base.task_owners import Scope
-from mesh.extensions.http.callers import Caller
+from gossamer import Agent
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.streams import StreamsExtension
+from gossamer.mesh.extensions.agents.results import Marked
+from gossamer.mesh.extensions.gateway.base.task_owners import Scope
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.a2a.test_a2a import message
 from tests.mesh.extensions.gateway.agents import two_nodes

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from mesh import (
+from gossamer import (  # fmt: skip
     Agent,
     AnswerLost,
     BodyInvalid,
@@ -16,8 +16,8 @@ from mesh import (
     NoHandler,
     NoProvider,
     ProvidersBusy,
-)  # fmt: skip
-from sim import World
+)
+from gossamer.sim import World
 
 
 def translator(name: str = "translator", **options) -> Agent:
@@ -296,7 +296,7 @@ def test_drained_agents_finish_and_take_no_others(world: World, mesh) -> None:
     for each, name in zip(mesh[:2], "ab", strict=True):
         each.node.add(translator(name))
     world.run_for(0.5)
-    from mesh.extensions.agents.wire import DRAIN
+    from gossamer.mesh.extensions.agents.wire import DRAIN
 
     caller = mesh[2].node
     assert world.run(caller.request(mesh[0].name, DRAIN, True)) is True

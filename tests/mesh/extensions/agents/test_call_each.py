@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from gossamer import Agent, AnswerLost, MeshError, Node, NoHandler, NoProvider, ProvidersBusy, RequestTimeout
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.sim import World
-from mesh.extensions.agents.extension import AgentsExtension
 
 
 class Lab:

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent
-from mesh.extensions.agents import directory
-from mesh.extensions.agents.extension import AgentsExtension
-from sim.extensions.tasks.scenarios.size import living, load, worker
-from sim.node import SimNode
-from sim.world import World
+from gossamer import Agent
+from gossamer.mesh.extensions.agents import directory
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.sim.extensions.tasks.scenarios.size import living, load, worker
+from gossamer.sim.node import SimNode
+from gossamer.sim.world import World
 from tests.inside import replicas
 
 ROUND_S = 1.0

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from jsonschema import Draft202012Validator
 
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 
 pydantic = pytest.importorskip("pydantic")
 Field = pydantic.Field

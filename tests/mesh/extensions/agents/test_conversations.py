@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Call, Conversation, HandlerFailed
-from sim import World
+from gossamer import Agent, Call, Conversation, HandlerFailed
+from gossamer.sim import World
 
 
 def chat() -> Agent:

@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from mesh import Agent, HandlerFailed, Node
-from sim import World
+from gossamer import Agent, HandlerFailed, Node
+from gossamer.sim import World
 from tests import inside
 
 SECRET = "the secret of one test"

@@ -16,20 +16,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh import Agent, ProvidersBusy
-from mesh.control.errors import Misused
-from mesh.core.config import PORTS_TRIED
-from mesh.extensions.agents.cli.crew import Crew, Member, Role, listen_options, read_crew
-from mesh.extensions.agents.cli.crew_data import Plan, plan
-from mesh.extensions.agents.cli.crew_file import node_names
-from mesh.extensions.agents.cli.crew_settings import AgentSettings, NodeSettings
-from mesh.transport.address import DEFAULT_PORT
-from sim import World
+from gossamer import Agent, ProvidersBusy
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.core.config import PORTS_TRIED
+from gossamer.mesh.extensions.agents.cli.crew import Crew, Member, Role, listen_options, read_crew
+from gossamer.mesh.extensions.agents.cli.crew_data import Plan, plan
+from gossamer.mesh.extensions.agents.cli.crew_file import node_names
+from gossamer.mesh.extensions.agents.cli.crew_settings import AgentSettings, NodeSettings
+from gossamer.sim import World
+from gossamer.transport.address import DEFAULT_PORT
 from tests.mesh.cli.nodes import SHOP, Nodes, read_until, until
 from tests.test_docs import environment
 
 WORKER = """
-from mesh import Agent
+from gossamer import Agent
 agent = Agent("any")
 
 @agent.capability("times")
@@ -235,7 +235,7 @@ def test_a_command_that_names_no_node_of_a_star_may_call_all_agents(crew) -> Non
 @pytest.mark.slow
 def test_a_crew_runs_and_ends_together(crew) -> None:
     home = {**environment(), "XDG_STATE_HOME": str(crew.parent)}
-    command = [sys.executable, "-m", "mesh.cli"]
+    command = [sys.executable, "-m", "gossamer.mesh.cli"]
     with subprocess.Popen(
         [*command, "run", str(crew), "--mesh", "crew"], env=home, stdout=subprocess.PIPE, text=True
     ) as run:

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node
-from mesh.extensions.agents import records
-from sim import World
+from gossamer import Agent, Node
+from gossamer.mesh.extensions.agents import records
+from gossamer.sim import World
 
 
 def agent(name: str = "odd", capabilities: int = 1, tasks: int = 0, doc: str = "", **options: Any) -> Agent:

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, HandlerFailed, Misuse, Node, TaskContext, TaskFailed
+from gossamer import Agent, HandlerFailed, Misuse, Node, TaskContext, TaskFailed
 
 WAIT_S = 30.0  # only a failing test waits this long
 NOT_CARRIED_OUT = r"\(\) of `agent.node` was not carried out.*Await it"

@@ -12,8 +12,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from mesh import Agent, Conversation, Node, TaskFailed
-from mesh.extensions.agents.cli.program import agents_in
+from gossamer import Agent, Conversation, Node, TaskFailed
+from gossamer.mesh.extensions.agents.cli.program import agents_in
 from tests.test_docs import ROOT, blocks
 
 PAGES = {"pydantic-ai": "pydantic_ai", "openai-agents": "agents", "langgraph": "langgraph"}

@@ -20,10 +20,10 @@ from gossamer import (
     TaskContext,
     UnexpectedResult,
 )
+from gossamer.mesh.base.retry_hints import is_fatal, rate_limit_s
+from gossamer.mesh.messaging.content.failures import failure
 from gossamer.sim import World
-from mesh.base.retry_hints import is_fatal, rate_limit_s
-from mesh.messaging.content.failures import failure
-from mesh.transport.codec import encode_value
+from gossamer.transport.codec import encode_value
 
 
 def start(world: World, *agents: Agent):

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, HandlerFailed
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 
 
 @pytest.mark.parametrize("method", ["call", "call_each"])

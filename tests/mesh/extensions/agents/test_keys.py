@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from mesh import Agent, BodyInvalid, ProvidersBusy
-from mesh.extensions.agents.call import NotRun
-from sim import World
+from gossamer import Agent, BodyInvalid, ProvidersBusy
+from gossamer.mesh.extensions.agents.call import NotRun
+from gossamer.sim import World
 
 
 @pytest.mark.parametrize("cause", ["full", "not run", "invalid"])

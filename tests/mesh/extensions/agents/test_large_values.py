@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Busy, HandlerFailed, Node, ValueRefused
-from mesh.client import Client
-from mesh.extensions.agents.conversation import Conversation
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
-from mesh.transport import codec
-from sim import World
+from gossamer import Agent, Busy, HandlerFailed, Node, ValueRefused
+from gossamer.mesh.client import Client
+from gossamer.mesh.extensions.agents.conversation import Conversation
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
+from gossamer.sim import World
+from gossamer.transport import codec
 from tests import inside
 from tests.mesh.extensions.gateway.agents import two_nodes
 

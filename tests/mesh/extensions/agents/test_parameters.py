@@ -10,8 +10,8 @@ from typing import Any, Literal
 import msgspec
 import pytest
 
-from mesh import Call
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, plain
+from gossamer import Call
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, plain
 
 CALL = Call(None, 0.0)  # type: ignore[arg-type]
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node, ProvidersBusy
+from gossamer import Agent, Node, ProvidersBusy
 
 WAIT_S = 30.0  # only a failing test waits this long
 KINDS = ("warmup", "on_start", "every", "ready")

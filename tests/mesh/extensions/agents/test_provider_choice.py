@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer import Agent, Node, NodeConfig, ScoreWeights
+from gossamer.mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 from gossamer.sim import World
-from mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 
 
 def seen(

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from mesh import Agent, AnswerLost, ProvidersBusy
-from mesh.core.extension import Extension
-from sim import World
+from gossamer import Agent, AnswerLost, ProvidersBusy
+from gossamer.mesh.core.extension import Extension
+from gossamer.sim import World
 from tests.mesh.extensions.agents.test_agents import outcome
 
 

@@ -16,10 +16,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh import Agent, HandlerFailed, Node, ProvidersBusy
-from mesh.core import function_threads as threads
-from mesh.extensions.agents.wire import DRAIN
-from sim import World
+from gossamer import Agent, HandlerFailed, Node, ProvidersBusy
+from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.extensions.agents.wire import DRAIN
+from gossamer.sim import World
 
 NAME: contextvars.ContextVar[str] = contextvars.ContextVar("name")
 
@@ -144,7 +144,7 @@ def test_a_thread_may_outlive_its_loop(caplog, monkeypatch: pytest.MonkeyPatch) 
 
 FORKS_AND_HANGS = """
 import asyncio, os, threading
-from mesh.core.function_threads import call
+from gossamer.mesh.core.function_threads import call
 
 async def hang():
     started = asyncio.Queue()

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, HandlerFailed, ProvidersBusy, TaskContext, TaskFailed
 from gossamer.blocking import BlockingTaskContext
+from gossamer.mesh.extensions.agents.breakers import Breakers
+from gossamer.mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 from gossamer.sim import World
-from mesh.extensions.agents.breakers import Breakers
-from mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
 
 
 def sleeper(slots: int = 1) -> Agent:

@@ -29,11 +29,11 @@ from gossamer import (
     TaskContext,
     register_archive,
 )
-from mesh.cli.output.values import plain
-from mesh.extensions.archive.cli.history import history as history_command
-from mesh.extensions.archive.drivers import DRIVERS
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.mesh.cli.output.values import plain
+from gossamer.mesh.extensions.archive.cli.history import history as history_command
+from gossamer.mesh.extensions.archive.drivers import DRIVERS
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.archive.archives import TEXTS, VALUE, define
 
 LOCAL: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
@@ -109,7 +109,7 @@ def test_any_node_finds_a_task_at_once_and_after_the_mesh_has_forgotten_it(world
 
 
 def test_events_are_those_of_the_task_also_of_a_long_one(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.archive.collector.JOURNAL_BYTES_MAX", 4000)
+    monkeypatch.setattr("gossamer.mesh.extensions.archive.collector.JOURNAL_BYTES_MAX", 4000)
     [node] = start(world, 1, keep=60)
     whole, cut = finish(world, node, [{"count": 12}, {"count": 12, "size": 1000}], "steps")
 
@@ -165,7 +165,7 @@ async def _call(function: Any, *arguments: Any) -> Any:
 def test_a_member_that_does_not_answer_is_named_and_pages_lose_nothing(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.archive.history.PAGE", 4)
+    monkeypatch.setattr("gossamer.mesh.extensions.archive.history.PAGE", 4)
     nodes = start(world, 5)
     all = finish(world, nodes[0], range(15))
     nodes[4].pause()
@@ -297,8 +297,8 @@ def test_a_call_that_timed_out_is_archived_with_the_cause(world: World) -> None:
 
 
 def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.archive.collector.BATCH_BYTES", 1000)
-    monkeypatch.setattr("mesh.extensions.archive.collector.WAITING_BYTES_MAX", 8000)
+    monkeypatch.setattr("gossamer.mesh.extensions.archive.collector.BATCH_BYTES", 1000)
+    monkeypatch.setattr("gossamer.mesh.extensions.archive.collector.WAITING_BYTES_MAX", 8000)
     [node] = start(world, 1, archive_calls="bodies")
     for _ in range(5):
         world.run_in(node, node.node.call("double", "x" * 1000))

@@ -18,9 +18,9 @@ import pytest
 from msgspec.structs import replace
 
 from gossamer import AdapterError, Archive, ArchiveQuery, ArchiveRow, InvalidUrl, MemoryArchive, Node, RowRefused, Url
-from mesh.extensions.archive.drivers import DRIVERS
-from mesh.extensions.archive.interface import KINDS, TIME_MS_MAX, HasClock
-from mesh.extensions.archive.reader import read_archive
+from gossamer.mesh.extensions.archive.drivers import DRIVERS
+from gossamer.mesh.extensions.archive.interface import KINDS, TIME_MS_MAX, HasClock
+from gossamer.mesh.extensions.archive.reader import read_archive
 from tests.mesh.extensions.archive.archives import DATABASES, PASSWORD, TEXTS, VALUE, database
 
 _numbers = count()

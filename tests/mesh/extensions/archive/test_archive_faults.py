@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from gossamer import Client, UnknownTask
-from mesh.cli.output.values import plain
+from gossamer.mesh.cli.output.values import plain
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import Nodes, until
 from tests.mesh.extensions.archive.archives import PASSWORD, SERVERS, TEXTS, VALUE, database

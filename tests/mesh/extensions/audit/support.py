@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from mesh.extensions.audit.chain import AuditEntry, Fields, Head, problems, read_entry
-from mesh.extensions.audit.control import CollectHeads, ReadLog
-from sim import SimNode, World
+from gossamer.mesh.extensions.audit.chain import AuditEntry, Fields, Head, problems, read_entry
+from gossamer.mesh.extensions.audit.control import CollectHeads, ReadLog
+from gossamer.sim import SimNode, World
 
 
 def read(world: World, node: SimNode) -> tuple[Head, list[AuditEntry]]:

@@ -13,14 +13,14 @@ import aiohttp
 import pytest
 
 from gossamer import AccessDenied, Client, Node, Principal
-from mesh.control import responder
-from mesh.control.server import ControlServer
-from mesh.extensions.audit.control import ReadLog
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.observe.cli.page import WebOptions, open_page
-from mesh.trust.admin_key import AdminKey
-from mesh.trust.statements import Grant, Revocation, Withdrawal, parse
+from gossamer.mesh.control import responder
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.audit.control import ReadLog
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.trust.admin_key import AdminKey
+from gossamer.mesh.trust.statements import Grant, Revocation, Withdrawal, parse
 from tests.mesh.extensions.audit.test_rights import clerk, lock, stream
 from tests.mesh.extensions.observe.web.page_nodes import Served
 

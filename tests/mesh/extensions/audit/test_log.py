@@ -10,15 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer import Agent, AuditConfig, Closed, NodeConfig, PeerRefused, TaskContext
-from mesh.core.control_request import NotSo
-from mesh.extensions.audit.chain import BEGINNING, Head, encode, extend, problems, read_entry, sign_batch
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.audit.log import STATE, TABLE, key_of
-from mesh.extensions.audit.sharing import WITNESSES, Sharing
-from mesh.transport.identity import ED25519, Identity
-from sim import SimNode, World
-from sim.extensions.namespaces.scenarios.private import grant, sign
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.extensions.audit.chain import BEGINNING, Head, encode, extend, problems, read_entry, sign_batch
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.audit.log import STATE, TABLE, key_of
+from gossamer.mesh.extensions.audit.sharing import WITNESSES, Sharing
+from gossamer.sim import SimNode, World
+from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.transport.identity import ED25519, Identity
 from tests import inside
 from tests.mesh.extensions.audit.support import logged, read, verify, witnessed
 from tests.mesh.extensions.records.test_scale_down import finish

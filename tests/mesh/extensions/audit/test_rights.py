@@ -12,13 +12,13 @@ import pytest
 from msgspec import msgpack
 
 from gossamer import AccessDenied, Agent, Call, ConsensusRefused, MeshError, Node, NoProvider, Principal, TaskContext
-from mesh.extensions.consensus.group.wire import Enlist
-from mesh.extensions.records import wire
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.submission import Plan, Submission
-from mesh.trust.statements import Grant, Statement, Withdrawal, parse
-from sim import SimNode, World
+from gossamer.mesh.extensions.consensus.group.wire import Enlist
+from gossamer.mesh.extensions.records import wire
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.submission import Plan, Submission
+from gossamer.mesh.trust.statements import Grant, Statement, Withdrawal, parse
+from gossamer.sim import SimNode, World
 from tests.mesh.extensions.audit.support import logged
 
 GUEST = Principal("guest", "reader")

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from gossamer import AuditConfig, ControlSocket, Node, NodeConfig, create_backup, restore_backup
-from mesh.control.connection import Client
-from mesh.control.errors import NoNode, Refused
-from mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.errors import NoNode, Refused
+from gossamer.mesh.extensions.audit.extension import AuditExtension
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.backup.test_files import node_in

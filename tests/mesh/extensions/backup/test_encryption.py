@@ -16,10 +16,10 @@ from random import Random
 import pytest
 
 from gossamer import BackupError, create_backup, restore_backup, verify_backup
-from mesh.core.stopped_node import read_space
-from mesh.extensions.backup import encryption
-from mesh.extensions.backup.age_keys import read_identities
-from mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter
+from gossamer.mesh.core.stopped_node import read_space
+from gossamer.mesh.extensions.backup import encryption
+from gossamer.mesh.extensions.backup.age_keys import read_identities
+from gossamer.mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter
 from tests.mesh.extensions.backup.test_files import contents, node_in
 
 pyrage = pytest.importorskip("pyrage")

@@ -18,11 +18,11 @@ from random import Random
 import pytest
 
 from gossamer import BackupError, Node, StorageFault, create_backup, restore_backup, verify_backup
-from mesh.core import directory_copy
-from mesh.core.stopped_node import read_space
-from mesh.extensions.backup.file import TRAILER, BackupWriter
-from mesh.state.disk.data_format import FORMAT, read_format
-from mesh.state.disk.sqlite import SqliteStorage
+from gossamer.mesh.core import directory_copy
+from gossamer.mesh.core.stopped_node import read_space
+from gossamer.mesh.extensions.backup.file import TRAILER, BackupWriter
+from gossamer.mesh.state.disk.data_format import FORMAT, read_format
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests.mesh.cli.nodes import Nodes
 
 RELEASED = Path(__file__).parents[3] / "released"

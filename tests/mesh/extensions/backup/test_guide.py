@@ -147,7 +147,7 @@ def test_the_guide_word_for_word_with_default_directories(tmp_path: Path, monkey
 
 def in_shell(line: str) -> list[str]:
     """The arguments of a process that runs a line of a guide."""
-    return ["sh", "-c", "exec " + re.sub("^gossamer", f"{shlex.quote(sys.executable)} -m mesh.cli", line)]
+    return ["sh", "-c", "exec " + re.sub("^gossamer", f"{shlex.quote(sys.executable)} -m gossamer.mesh.cli", line)]
 
 
 @pytest.mark.slow

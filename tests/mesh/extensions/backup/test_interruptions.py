@@ -14,7 +14,7 @@ from tests.mesh.state.test_erasure import add_and_delete, marks_in, node_in, pro
 
 PAUSING_COMMAND = """
 import runpy, signal, sys
-from mesh.extensions.backup import file, local
+from gossamer.mesh.extensions.backup import file, local
 
 def pause(writer, backup, begin=file.BackupWriter.begin):
     print("copied", flush=True)
@@ -23,7 +23,7 @@ def pause(writer, backup, begin=file.BackupWriter.begin):
 
 file.BackupWriter.begin = pause
 {setup}
-runpy.run_module("mesh.cli", run_name="__main__")
+runpy.run_module("gossamer.mesh.cli", run_name="__main__")
 """
 
 
@@ -61,7 +61,7 @@ async def test_compact_names_a_copy_in_use_and_removes_a_stale_one(tmp_path, mon
         async with paused_backup(tmp_path, setup) as process:
             (copy,) = copies_in(tmp_path / place)
             with monkeypatch.context() as patch:
-                patch.setattr("mesh.state.erasure.READERS_S", 0.0)
+                patch.setattr("gossamer.mesh.state.erasure.READERS_S", 0.0)
                 assert copy.name in await problems_of(node)
             process.kill()
         assert deleted & marks_in(copy)

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from gossamer import AccessDenied, BackupError, Node, NodeConfig, restore_backup, verify_backup
-from mesh.core.stopped_node import read_space
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.backup.control import BackUpAll
-from mesh.extensions.backup.extension import BackupExtension
-from mesh.extensions.backup.rights import BACKUP_REQUEST
-from mesh.trust.admin_key import AdminKey
+from gossamer.mesh.core.stopped_node import read_space
+from gossamer.mesh.extensions.audit.extension import AuditExtension
+from gossamer.mesh.extensions.backup.control import BackUpAll
+from gossamer.mesh.extensions.backup.extension import BackupExtension
+from gossamer.mesh.extensions.backup.rights import BACKUP_REQUEST
+from gossamer.mesh.trust.admin_key import AdminKey
 from tests.mesh.extensions.backup.test_files import node_in
 
 
@@ -55,7 +55,7 @@ async def test_a_member_that_does_not_give_its_data_fails_it(tmp_path: Path, rea
     async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses, config=config) as b:
         await a.wait_for_members(2)
         if reason == "does not serve backups":
-            monkeypatch.setattr("mesh.extensions.backup.collect.BACKUP_REQUEST", "mesh/unknown")
+            monkeypatch.setattr("gossamer.mesh.extensions.backup.collect.BACKUP_REQUEST", "mesh/unknown")
         elif reason == "open mesh":
             monkeypatch.setattr(Node, "is_loopback_only", False)
         elif reason == "announced":

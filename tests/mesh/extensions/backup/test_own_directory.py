@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 from gossamer import BackupError, create_backup
-from mesh.cli.process.up import start_node
-from mesh.cli.process.up_options import UpOptions
-from mesh.control.errors import ControlError
-from mesh.extensions.backup.cli.plugin import RestorePlugin
-from mesh.extensions.backup.local import choose_member
+from gossamer.mesh.cli.process.up import start_node
+from gossamer.mesh.cli.process.up_options import UpOptions
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.backup.cli.plugin import RestorePlugin
+from gossamer.mesh.extensions.backup.local import choose_member
 from tests.mesh.extensions.backup.test_files import node_in
 
 

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from gossamer import create_backup, verify_backup
-from mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, now
+from gossamer.mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, now
 from tests.mesh.extensions.backup.test_files import node_in
 
 

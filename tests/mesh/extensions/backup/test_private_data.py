@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from gossamer import Agent, BackupError, ControlSocket, Node, TaskContext
-from mesh.cli.input.key_files import write_key
-from mesh.extensions.backup.extension import BackupExtension
-from mesh.trust.admin_key import AdminKey
+from gossamer.mesh.cli.input.key_files import write_key
+from gossamer.mesh.extensions.backup.extension import BackupExtension
+from gossamer.mesh.trust.admin_key import AdminKey
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.backup.test_files import contents, node_in
@@ -48,7 +48,7 @@ class Sites:
 
     async def run(self, name: str, *words: str) -> str:
         """All that a successful command prints."""
-        command = [sys.executable, "-m", "mesh.cli", *words, "--data", self.folder / name]
+        command = [sys.executable, "-m", "gossamer.mesh.cli", *words, "--data", self.folder / name]
         home = Nodes(self.folder).home
         done = await asyncio.to_thread(subprocess.run, command, env=home, capture_output=True, encoding="utf-8")
         assert done.returncode == 0, done.stdout + done.stderr
@@ -116,7 +116,9 @@ async def test_only_the_copies_of_members_in_the_backup_count(sites: Sites, monk
         with pytest.raises(BackupError, match=LACKS_SHOP):
             await laptop.backup(sites.file, all=True, skip=["laptop", office.name])
 
-        monkeypatch.setattr("mesh.extensions.backup.collect.LOOK_UP_REQUEST", "mesh/unknown")  # as in release 0.6
+        monkeypatch.setattr(
+            "gossamer.mesh.extensions.backup.collect.LOOK_UP_REQUEST", "mesh/unknown"
+        )  # as in release 0.6
         assert (await laptop.backup(sites.file, all=True, skip="laptop")).left == ("shop",)
         assert "To check that, upgrade hub, office" in caplog.text
 
@@ -125,7 +127,7 @@ async def test_only_the_copies_of_members_in_the_backup_count(sites: Sites, monk
 async def test_a_member_whose_positions_do_not_arrive_is_missing(sites: Sites, monkeypatch, name, value) -> None:
     async with sites.running("shop") as shop:
         await write(shop)
-        monkeypatch.setattr(f"mesh.extensions.backup.departures.{name}", value)
+        monkeypatch.setattr(f"gossamer.mesh.extensions.backup.departures.{name}", value)
     async with sites.running("laptop") as laptop:
         with pytest.raises(BackupError, match=r"shop .* is offline"):
             await laptop.backup(sites.file, all=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import Agent, ArchiveConfig, BackupError, MemoryArchive, Node, NodeConfig, TaskContext, restore_backup
-from mesh.core.compaction import CompactionExtension
+from gossamer.mesh.core.compaction import CompactionExtension
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.backup.test_private_data import Sites
 
@@ -87,7 +87,7 @@ async def test_a_shop_that_stops_last_with_nothing_new_is_not_needed(sites: Site
 
 @pytest.mark.parametrize("limit", ["positions.PUBLIC_MAX", "departures.POSITIONS_MAX"])
 async def test_a_large_store_fails_a_backup_only_with_new_data(sites: Sites, monkeypatch, limit: str) -> None:
-    monkeypatch.setattr(f"mesh.extensions.backup.{limit}", 2)
+    monkeypatch.setattr(f"gossamer.mesh.extensions.backup.{limit}", 2)
     async with sites.running("shop") as shop, sites.running("office"):
         await shop.wait_for_members(3)
         await asyncio.gather(*(shop.blobs.put(bytes([number])) for number in range(30)))
@@ -178,7 +178,7 @@ async def test_a_compaction_of_what_a_writer_has_does_not_fail_a_backup(sites: S
 
 
 async def test_a_backup_of_the_hub_alone_succeeds_while_it_has_the_frames(sites: Sites, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.backup.extension.LOGS_PER_ITEM", 1)
+    monkeypatch.setattr("gossamer.mesh.extensions.backup.extension.LOGS_PER_ITEM", 1)
     async with sites.running("shop") as shop:
         await take_order(shop, "ann")
     async with sites.running("laptop") as laptop:
@@ -186,7 +186,7 @@ async def test_a_backup_of_the_hub_alone_succeeds_while_it_has_the_frames(sites:
         await compact_hub(sites)
         with pytest.raises(BackupError, match=f"{LACKS_SHOP}, and no writer"):
             await laptop.backup(sites.file, all=True, skip="laptop")
-        monkeypatch.setattr("mesh.extensions.backup.collect.LOGS_REQUEST", "mesh/unknown")  # as in release 0.6
+        monkeypatch.setattr("gossamer.mesh.extensions.backup.collect.LOGS_REQUEST", "mesh/unknown")  # as in release 0.6
         assert (await laptop.backup(sites.file, all=True, skip="laptop")).left == ("shop",)
 
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
-from sim.node import SimNode
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.sim.node import SimNode
 
 HEADER = 0  # beside the numbers of entries: 1 is empty, and the parts follow
 

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from mesh import Busy, NodeId
-from mesh.extensions.blobs.batcher import BlobBatcher
-from mesh.extensions.blobs.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_requests, encode
-from mesh.extensions.storage.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
-from mesh.transport.tasks import start_later
+from gossamer import Busy, NodeId
+from gossamer.mesh.extensions.blobs.batcher import BlobBatcher
+from gossamer.mesh.extensions.blobs.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_requests, encode
+from gossamer.mesh.extensions.storage.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
+from gossamer.transport.tasks import start_later
 
 ME, OTHER = NodeId(bytes(32)), NodeId(bytes([1]) * 32)
 BODY_BYTES_MAX = 256 << 10

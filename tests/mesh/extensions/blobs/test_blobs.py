@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh import BlobsFull, Node, NodeConfig, UnknownBlob
-from mesh.base.state_config import StateConfig
-from mesh.extensions.blobs.blobs import BlobRef
-from mesh.extensions.blobs.chunks import CHUNK_BYTES, pack, unpack
-from mesh.extensions.blobs.temporary import OutputFile, descriptor_of, open_beside
-from sim import World
+from gossamer import BlobsFull, Node, NodeConfig, UnknownBlob
+from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.extensions.blobs.blobs import BlobRef
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES, pack, unpack
+from gossamer.mesh.extensions.blobs.temporary import OutputFile, descriptor_of, open_beside
+from gossamer.sim import World
 from tests.inside import blob_store
 
 NOISE = random.Random(1).randbytes(8 << 20)
@@ -278,7 +278,7 @@ def test_the_name_of_a_folder_makes_no_file(tmp_path: Path) -> None:
 def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_path: Path, monkeypatch) -> None:
     names = set()
     for _ in range(2):
-        monkeypatch.setattr("mesh.extensions.blobs.temporary._numbers", itertools.count())
+        monkeypatch.setattr("gossamer.mesh.extensions.blobs.temporary._numbers", itertools.count())
         with open_beside(tmp_path / "file") as file:
             names.add(file.name)
     assert len(names) == 2

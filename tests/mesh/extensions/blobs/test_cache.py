@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from gossamer import BlobRef, KeepersUnreachable, NodeConfig, StateConfig, UnknownBlob
+from gossamer.mesh.core.compaction import CompactionExtension
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.mesh.extensions.blobs.download import Download
 from gossamer.sim import World
-from mesh.core.compaction import CompactionExtension
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
-from mesh.extensions.blobs.download import Download
-from sim.convergence import everybody_sees_everybody
-from sim.node import SimNode
+from gossamer.sim.convergence import everybody_sees_everybody
+from gossamer.sim.node import SimNode
 from tests.mesh.extensions.blobs.disks import holders, is_sound, noise
 
 NO_KEEPER = NodeConfig(state=StateConfig(blob_bytes_max=1))

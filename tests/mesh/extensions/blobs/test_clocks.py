@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import UnknownBlob
-from sim import World
+from gossamer import UnknownBlob
+from gossamer.sim import World
 from tests.mesh.extensions.blobs.disks import holders, noise
 
 DATA, DAY_S = noise(1), 86_400.0

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import BlobDamaged, UnknownBlob
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
-from mesh.extensions.blobs.scrubber import SCRUB_AFTER_S
-from sim import World
+from gossamer import BlobDamaged, UnknownBlob
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.mesh.extensions.blobs.scrubber import SCRUB_AFTER_S
+from gossamer.sim import World
 from tests.mesh.extensions.blobs.disks import HEADER, damage, holders, is_sound, noise
 
 DATA = noise(1, 2 * CHUNK_BYTES + 2000)

@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import BlobNotDeleted, BlobRef, KeepersUnreachable, UnknownBlob
-from mesh.extensions.blobs.log import BLOB, FOREVER_MS
-from mesh.extensions.blobs.wire import Append, Create, Extend, Read
-from sim import World
-from sim.node import SimNode
+from gossamer.mesh.extensions.blobs.log import BLOB, FOREVER_MS
+from gossamer.mesh.extensions.blobs.wire import Append, Create, Extend, Read
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests.inside import blob_shard, blob_store
 from tests.mesh.extensions.blobs.disks import damage, holders, noise
 
@@ -146,7 +146,7 @@ def test_a_restarted_node_waits_for_the_members_on_its_disk_until_they_are_retir
 
 
 def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.blobs.keeper.TOMBSTONES_MAX", 5)
+    monkeypatch.setattr("gossamer.mesh.extensions.blobs.keeper.TOMBSTONES_MAX", 5)
     nodes = world.spawn(3)
     world.run_for(1.0)
     blobs = nodes[0].node.blobs
@@ -244,7 +244,7 @@ def test_a_put_that_repairs_a_copy_from_before_a_delete_gives_it_the_new_time(wo
 
 @pytest.mark.parametrize("put", ["abandoned", "behind a cut"])
 def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, monkeypatch, put: str) -> None:
-    monkeypatch.setattr("mesh.extensions.blobs.keeper.ABANDONED_S", 5.0)
+    monkeypatch.setattr("gossamer.mesh.extensions.blobs.keeper.ABANDONED_S", 5.0)
     stays, away = world.spawn(2)
     world.run_for(1.0)
     ref = world.run(stays.node.blobs.put(DATA))

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from mesh import BlobsFull, NodeConfig, StateConfig
-from sim import World
+from gossamer import BlobsFull, NodeConfig, StateConfig
+from gossamer.sim import World
 from tests.inside import announce
 from tests.mesh.extensions.blobs.disks import holders, noise
 
@@ -98,7 +98,7 @@ def test_the_copies_on_a_full_member_stay_there(world: World) -> None:
 
 
 def test_beyond_the_most_blobs_those_that_expire_first_are_removed(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.blobs.shard.CLOSED_MAX", 3)
+    monkeypatch.setattr("gossamer.mesh.extensions.blobs.shard.CLOSED_MAX", 3)
     (only,) = world.spawn(1)
     for number in range(6):
         world.run(only.node.blobs.put(noise(number), keep=100.0 * (number + 1)))

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import KeepersUnreachable, NodeConfig, StateConfig
-from mesh.extensions.blobs.extension import BlobsExtension
-from sim import World
-from sim.node import SimNode
+from gossamer import KeepersUnreachable, NodeConfig, StateConfig
+from gossamer.mesh.extensions.blobs.extension import BlobsExtension
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests.inside import announce, blob_shard
 from tests.mesh.extensions.blobs.disks import damage, holders, noise
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.extensions.storage import id_filter
-from mesh.extensions.storage.id_filter import IdFilter
+from gossamer.mesh.extensions.storage import id_filter
+from gossamer.mesh.extensions.storage.id_filter import IdFilter
 
 steps = st.lists(st.tuples(st.booleans(), st.text("abcdefgh", min_size=1, max_size=2)), max_size=400)
 

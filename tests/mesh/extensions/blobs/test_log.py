@@ -11,12 +11,12 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import NodeId
-from mesh.extensions.blobs.keeper import Keeper
-from mesh.extensions.blobs.log import chained, rank
-from mesh.extensions.blobs.record_store import RecordStore
-from mesh.extensions.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, KeeperRequest, Read
-from mesh.transport.base import ignore
+from gossamer import NodeId
+from gossamer.mesh.extensions.blobs.keeper import Keeper
+from gossamer.mesh.extensions.blobs.log import chained, rank
+from gossamer.mesh.extensions.blobs.record_store import RecordStore
+from gossamer.mesh.extensions.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, KeeperRequest, Read
+from gossamer.transport.base import ignore
 
 ME = NodeId(bytes(32))
 EPOCHS = [(number, owner) for number in range(1, 4) for owner in "ab"]

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh import Node
-from mesh.cli.__main__ import run
+from gossamer import Node
+from gossamer.mesh.cli.__main__ import run
 from tests.mesh.cli.fake_node import served
 
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
-from mesh.extensions.blobs.sources import as_stream
-from sim import World
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.mesh.extensions.blobs.sources import as_stream
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from mesh.extensions.blobs.repair import STALLED_S
+from gossamer.mesh.extensions.blobs.repair import STALLED_S
 
 
 @pytest.mark.parametrize("stopping", [1, 2, 3])

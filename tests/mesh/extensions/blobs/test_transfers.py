@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from mesh.extensions.blobs.chunks import CHUNK_BYTES
-from sim import World
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.sim import World
 
 
 def noise(parts: float, seed: int = 0) -> bytes:

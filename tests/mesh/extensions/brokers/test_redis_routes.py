@@ -173,7 +173,7 @@ async def test_the_command_runs_beside_a_node_until_a_signal(server: Redis, clie
     [("?stream=jobs", "not a stream"), ("/99?stream=a", "lower database number"), ("?channel=a.*", "pattern")],
 )
 async def test_a_wrong_place_names_its_remedy(server: Redis, client: Any, place: str, words: str) -> None:
-    from mesh.extensions.brokers.redis import create
+    from gossamer.mesh.extensions.brokers.redis import create
 
     client.rpush("jobs", "a")
     with pytest.raises(AdapterError, match=words):
@@ -221,7 +221,7 @@ async def test_a_dead_letter_that_nobody_receives_stays_or_is_counted(server: Re
 
 
 async def test_a_full_server_has_its_own_remedy(server: Redis, client: Any) -> None:
-    from mesh.extensions.brokers.redis import create
+    from gossamer.mesh.extensions.brokers.redis import create
 
     client.config_set("maxmemory", 1)
     try:
@@ -249,7 +249,7 @@ async def test_a_route_keeps_reading_a_full_server(server: Redis, client: Any) -
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_trimmed_entry_is_counted_once(server: Redis, client: Any, seed: int) -> None:
     """Entries are trimmed unread, while a receiver holds them, and between two receivers."""
-    from mesh.extensions.brokers.redis import create
+    from gossamer.mesh.extensions.brokers.redis import create
 
     rng, sent, finished, lost = Random(seed), 0, 0, 0
     for _ in range(3):

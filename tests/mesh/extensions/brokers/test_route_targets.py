@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from gossamer import Agent, MemoryBroker, RouteStopped
+from gossamer.mesh.extensions.brokers.bodies import ANYTHING, CONTENT_TYPE, JSON, decode
+from gossamer.mesh.extensions.brokers.broker import Record
 from gossamer.sim import World
-from mesh.extensions.brokers.bodies import ANYTHING, CONTENT_TYPE, JSON, decode
-from mesh.extensions.brokers.broker import Record
 from tests.mesh.extensions.brokers.test_routes import Machine, bridge
 
 

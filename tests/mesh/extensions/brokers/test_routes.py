@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from gossamer import Agent, Fact, MemoryBroker, Record, Route, RouteCounts, RouteStopped
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.brokers import bodies
+from gossamer.mesh.extensions.brokers.ends import BrokerEnd, Ends
+from gossamer.mesh.extensions.brokers.errors import Unusable
 from gossamer.sim import SimNode, World
-from mesh.base.urls.url import Url
-from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.brokers import bodies
-from mesh.extensions.brokers.ends import BrokerEnd, Ends
-from mesh.extensions.brokers.errors import Unusable
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 TRACED = {"traceparent": f"00-{TRACE}-b7ad6b7169203331-01"}

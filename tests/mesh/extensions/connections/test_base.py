@@ -15,10 +15,10 @@ from urllib.parse import quote
 import pytest
 
 from gossamer import AdapterDown, AdapterError, AdapterUp, Closed, InvalidUrl, MissingExtra, Url
+from gossamer.mesh.base.urls.url import without_passwords
+from gossamer.mesh.extensions.connections.drivers import Drivers
+from gossamer.mesh.extensions.connections.supervisor import CLOSE_S, OPEN_S, PAUSE_MAX_S, PAUSE_MIN_S, Supervisor
 from gossamer.sim import World
-from mesh.base.urls.url import without_passwords
-from mesh.extensions.connections.drivers import Drivers
-from mesh.extensions.connections.supervisor import CLOSE_S, OPEN_S, PAUSE_MAX_S, PAUSE_MIN_S, Supervisor
 
 
 @pytest.mark.parametrize(
@@ -95,8 +95,10 @@ with gossamer.Node(listen="127.0.0.1:0", discovery=False):
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     imported, running = (line.split() for line in done.stdout.splitlines())
     libraries = {"aio_pika", "asyncpg", "confluent_kafka", "dns", "kazoo", "pymongo", "redis"}
-    assert not [each for each in imported if each.startswith("mesh.extensions")]
-    assert not [each for each in running if each in libraries or each.startswith("mesh.extensions.registries.")]
+    assert not [each for each in imported if each.startswith("gossamer.mesh.extensions")]
+    assert not [
+        each for each in running if each in libraries or each.startswith("gossamer.mesh.extensions.registries.")
+    ]
 
 
 class Server:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from gossamer import Client, Node
-from mesh.base.errors import ValueRefused
-from mesh.extensions.consensus.base.backend import (
+from gossamer.mesh.base.errors import ValueRefused
+from gossamer.mesh.extensions.consensus.base.backend import (
     OPERATIONS_MAX,
     TRANSACTION_BYTES_MAX,
     Backend,
@@ -26,9 +26,9 @@ from mesh.extensions.consensus.base.backend import (
     StoredKey,
     Transaction,
 )
-from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
-from mesh.extensions.consensus.coordination import CoordinationExtension
-from mesh.extensions.consensus.recipes.values import encode_value
+from gossamer.mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
+from gossamer.mesh.extensions.consensus.coordination import CoordinationExtension
+from gossamer.mesh.extensions.consensus.recipes.values import encode_value
 from tests.mesh.extensions.tasks.support import SECRET
 from tests.services import Etcd
 

@@ -16,15 +16,21 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
+from gossamer import Node
 from gossamer.bench.etcd_cluster import EtcdCluster, missing
-from mesh import Node
-from mesh.cli.__main__ import run
-from mesh.control.server import ControlServer
-from mesh.extensions.consensus.base.backend import Delete, Event, Get, Put, Range, Transaction
-from mesh.extensions.consensus.base.errors import Compacted, ConsensusRefused, LeaseLost, NoQuorum, OutcomeUnknown
-from mesh.extensions.consensus.etcd.backend import EtcdBackend
-from mesh.extensions.consensus.etcd.url import EtcdUrl
-from sim.checkers.linearizability import NEVER, Answer, Operation, linearizable
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.consensus.base.backend import Delete, Event, Get, Put, Range, Transaction
+from gossamer.mesh.extensions.consensus.base.errors import (
+    Compacted,
+    ConsensusRefused,
+    LeaseLost,
+    NoQuorum,
+    OutcomeUnknown,
+)
+from gossamer.mesh.extensions.consensus.etcd.backend import EtcdBackend
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.sim.checkers.linearizability import NEVER, Answer, Operation, linearizable
 from tests.mesh.extensions.gateway.certificates import Authority
 
 ALL, LONG_S = Range(b"a", b"z"), 60.0

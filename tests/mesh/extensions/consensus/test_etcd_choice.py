@@ -15,13 +15,13 @@ from aiohttp.test_utils import TestServer as Server
 
 from gossamer import AccessDenied, ConsensusRefused, LockTimeout, Node
 from gossamer.bench.etcd_cluster import EtcdCluster
-from mesh.extensions.consensus.base.backend import Delete, Range, Transaction
-from mesh.extensions.consensus.choices import Choices
-from mesh.extensions.consensus.control import EtcdStatus, MoveConsensus
-from mesh.extensions.consensus.coordination import CoordinationExtension
-from mesh.extensions.consensus.etcd.url import EtcdUrl
-from mesh.extensions.consensus.etcd_access import ID_KEY
-from mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.base.backend import Delete, Range, Transaction
+from gossamer.mesh.extensions.consensus.choices import Choices
+from gossamer.mesh.extensions.consensus.control import EtcdStatus, MoveConsensus
+from gossamer.mesh.extensions.consensus.coordination import CoordinationExtension
+from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
+from gossamer.mesh.extensions.consensus.etcd_access import ID_KEY
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
 from tests.mesh.extensions.audit.test_callers import Hall
 from tests.mesh.extensions.consensus.test_etcd import LONG_S, real
 
@@ -199,7 +199,7 @@ async def test_no_other_store_takes_over_while_a_member_restarts(start, url: str
     with pytest.raises(ConsensusRefused, match=r"answer: [a-z, ]*ann"):
         await keys(stray).get("region")
     await ann.stop()
-    monkeypatch.setattr("mesh.extensions.consensus.agreement.ASK_AGAIN_S", 0)
+    monkeypatch.setattr("gossamer.mesh.extensions.consensus.agreement.ASK_AGAIN_S", 0)
     with pytest.raises(ConsensusRefused, match=r"answer: [a-z, ]*ann"):
         await stray.kv("main", timeout=1).get("region")
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from gossamer import Client, Closed, LeaseLost, Node, NoQuorum
+from gossamer.mesh.core.interruptions import give_back, take
+from gossamer.mesh.messaging.calls import handlers
 from gossamer.sim import World
-from mesh.core.interruptions import give_back, take
-from mesh.messaging.calls import handlers
 from tests.mesh.extensions.consensus.test_recipes import Mesh
 
 

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from mesh.extensions.consensus.group.disk import DAMAGED, REJOINS, Disk, Head
-from mesh.extensions.consensus.group.wire import Charter
-from mesh.extensions.consensus.raft.interface import Stored, Write
-from mesh.extensions.consensus.raft.wire import HardState, LogEntry, Snapshot
+from gossamer.mesh.extensions.consensus.group.disk import DAMAGED, REJOINS, Disk, Head
+from gossamer.mesh.extensions.consensus.group.wire import Charter
+from gossamer.mesh.extensions.consensus.raft.interface import Stored, Write
+from gossamer.mesh.extensions.consensus.raft.wire import HardState, LogEntry, Snapshot
 from tests.fake_env import FakeEnv
 
 
@@ -39,7 +39,7 @@ def create(disk: Disk) -> Head:
 
 
 def test_each_start_finds_what_was_written_and_notices_any_missing_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.consensus.group.disk.PART_BYTES", 16)
+    monkeypatch.setattr("gossamer.mesh.extensions.consensus.group.disk.PART_BYTES", 16)
     rng, table = Random(1), Table()
     head, snapshot, entries = create(opened(table)), Snapshot(1, 1), []
     for term in range(2, 60):

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from gossamer import Client, Closed, LeaseLost, LockTimeout, NoQuorum, ValueRefused, VersionMismatch
+from gossamer.mesh.extensions.consensus.recipes.values import decode_value, encode_value
 from gossamer.sim import World
-from mesh.extensions.consensus.recipes.values import decode_value, encode_value
 
 
 class Mesh:

@@ -11,13 +11,22 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from mesh.extensions.consensus.base.errors import NoQuorum, OutcomeUnknown
-from mesh.extensions.consensus.group import sessions
-from mesh.extensions.consensus.group.forwarder import Forwarder
-from mesh.extensions.consensus.group.sessions import ReplicatedState
-from mesh.extensions.consensus.group.wire import Advance, Batch, Commands, Opened, OpenSession, Refused, Results, Roster
-from mesh.transport.base import SECOND
-from mesh.transport.identity import NodeId
+from gossamer.mesh.extensions.consensus.base.errors import NoQuorum, OutcomeUnknown
+from gossamer.mesh.extensions.consensus.group import sessions
+from gossamer.mesh.extensions.consensus.group.forwarder import Forwarder
+from gossamer.mesh.extensions.consensus.group.sessions import ReplicatedState
+from gossamer.mesh.extensions.consensus.group.wire import (
+    Advance,
+    Batch,
+    Commands,
+    Opened,
+    OpenSession,
+    Refused,
+    Results,
+    Roster,
+)
+from gossamer.transport.base import SECOND
+from gossamer.transport.identity import NodeId
 from tests.fake_env import FakeEnv
 
 LEADER = NodeId(bytes(32))

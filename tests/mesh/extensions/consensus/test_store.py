@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from mesh.extensions.consensus.base.backend import (
+from gossamer.mesh.extensions.consensus.base.backend import (
     TRANSACTION_BYTES_MAX,
     Changes,
     Compare,
@@ -19,10 +19,10 @@ from mesh.extensions.consensus.base.backend import (
     StoredKey,
     Transaction,
 )
-from mesh.extensions.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefused, LeaseLost
-from mesh.extensions.consensus.embedded.machine import KeyValueMachine
-from mesh.extensions.consensus.embedded.store import Limits
-from mesh.extensions.consensus.embedded.wire import (
+from gossamer.mesh.extensions.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefused, LeaseLost
+from gossamer.mesh.extensions.consensus.embedded.machine import KeyValueMachine
+from gossamer.mesh.extensions.consensus.embedded.store import Limits
+from gossamer.mesh.extensions.consensus.embedded.wire import (
     Command,
     Grant,
     Read,
@@ -33,7 +33,7 @@ from mesh.extensions.consensus.embedded.wire import (
     decode_result,
     encode,
 )
-from mesh.extensions.consensus.group.machine import GENERATION_STEP, VALUE_BYTES_MAX
+from gossamer.mesh.extensions.consensus.group.machine import GENERATION_STEP, VALUE_BYTES_MAX
 
 ALL = Range(b"a", b"z")
 KEYS = [b"a", b"b", b"ba", b"c", b"d"]

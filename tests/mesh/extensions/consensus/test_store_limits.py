@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from mesh.extensions.consensus.base.backend import Delete, Put, Transaction
-from mesh.extensions.consensus.base.errors import Compacted
-from mesh.extensions.consensus.embedded.wire import Checkpoint, Expire, Grant, Renew, Transact, encode
-from mesh.extensions.consensus.group.machine import GENERATION_STEP
+from gossamer.mesh.extensions.consensus.base.backend import Delete, Put, Transaction
+from gossamer.mesh.extensions.consensus.base.errors import Compacted
+from gossamer.mesh.extensions.consensus.embedded.wire import Checkpoint, Expire, Grant, Renew, Transact, encode
+from gossamer.mesh.extensions.consensus.group.machine import GENERATION_STEP
 from tests.mesh.extensions.consensus.test_store import KEYS, Voter
 
 LIMITS = {"keys_bytes_max": 1000, "results_bytes_max": 1000, "history_bytes_max": 4000, "leases_max": 2}

@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from gossamer import Agent, Fatal, LockTimeout, TaskContext, TaskFailed, VersionMismatch
+from gossamer.mesh.extensions.tasks.execution import run
+from gossamer.mesh.extensions.tasks.journal.entries import Started
 from gossamer.sim import World
-from mesh.extensions.tasks.execution import run
-from mesh.extensions.tasks.journal.entries import Started
 from tests import inside
 from tests.mesh.extensions.consensus.test_task_leases import TTL_S, Bank, deposit_one
 

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from mesh import Node
-from mesh.base.waits import wait_until
-from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, OutcomeUnknown
-from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.extensions.consensus.group import replica, sessions
-from mesh.extensions.consensus.group.group import Group
-from sim import World
-from sim.node import SimNode
+from gossamer import Node
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, OutcomeUnknown
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.group import replica, sessions
+from gossamer.mesh.extensions.consensus.group.group import Group
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 
 
 class Counter:
@@ -300,16 +300,16 @@ def test_a_voter_continues_when_its_disk_has_space_again(mesh: Mesh) -> None:
 
 WITHOUT_VOTERS = """
 import sys
-from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.extensions.consensus.voter_requests import VotersStatus
-from sim import World
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.voter_requests import VotersStatus
+from gossamer.sim import World
 
 with World(seed=1) as world:
     for each in world.spawn(2):
         assert world.run_in(each, VotersStatus().answer(each.node)) == []
         each.node.metrics()
     world.run_for(5.0)
-late = ("mesh.extensions.consensus.group", "mesh.extensions.consensus.raft")
+late = ("gossamer.mesh.extensions.consensus.group", "gossamer.mesh.extensions.consensus.raft")
 print([name for name in sys.modules if name.startswith(late)])
 """
 

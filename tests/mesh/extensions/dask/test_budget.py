@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.cli.config.settings import settings_from
-from mesh.cli.config.sources import ConfigEntry
-from mesh.control.errors import Misused
-from mesh.extensions.dask.budget import Budget, Hardware, NoWorkerFits, WorkerSize, divide, parse_resources
+from gossamer.mesh.cli.config.settings import settings_from
+from gossamer.mesh.cli.config.sources import ConfigEntry
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.dask.budget import Budget, Hardware, NoWorkerFits, WorkerSize, divide, parse_resources
 
 MB = 10**6
 GIB = 1 << 30
@@ -48,7 +48,7 @@ def test_the_owners_memory_limit_holds_whatever_the_caller_wants(hardware, memor
 @pytest.mark.parametrize("count", [1, 3, 12])
 def test_a_memory_limit_means_what_it_means_to_dask(monkeypatch, limit, count):
     worker_memory = pytest.importorskip("distributed.worker_memory")
-    from mesh.extensions.dask.options import worker_size
+    from gossamer.mesh.extensions.dask.options import worker_size
 
     monkeypatch.setattr("distributed.system.MEMORY_LIMIT", 31 * GIB)
     expected = worker_memory.parse_memory_limit(limit, 1, count, logger=logging.getLogger())
@@ -103,7 +103,7 @@ def test_each_missing_internal_of_dask_is_named_with_both_versions(monkeypatch):
     distributed = pytest.importorskip("distributed")
     from gossamer import __version__
     from gossamer.dask import MeshCluster
-    from mesh.extensions.dask import internals
+    from gossamer.mesh.extensions.dask import internals
 
     internals.check()
     versions = re.escape(f"gossamer {__version__} does not work with distributed {distributed.__version__}")

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mesh.extensions.dask import endpoint, network
-from mesh.extensions.dask.endpoint import Endpoint, Place
+from gossamer.mesh.extensions.dask import endpoint, network
+from gossamer.mesh.extensions.dask.endpoint import Endpoint, Place
 
 LAN = "192.168.1.10"
 VPN = "10.8.0.6"

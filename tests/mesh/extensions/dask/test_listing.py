@@ -3,11 +3,11 @@
 import pytest
 
 from gossamer import Agent
+from gossamer.mesh.extensions.dask import hardware, machine, protocol
+from gossamer.mesh.extensions.dask.budget import Budget, Hardware
+from gossamer.mesh.extensions.dask.control import DaskMachines
+from gossamer.mesh.extensions.dask.extension import DaskExtension
 from gossamer.sim import World
-from mesh.extensions.dask import hardware, machine, protocol
-from mesh.extensions.dask.budget import Budget, Hardware
-from mesh.extensions.dask.control import DaskMachines
-from mesh.extensions.dask.extension import DaskExtension
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, attached, chromium
 from tests.mesh.extensions.observe.web.page_nodes import served
 

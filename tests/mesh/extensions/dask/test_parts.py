@@ -10,10 +10,10 @@ import pytest
 from cryptography import x509
 
 from gossamer import AnswerLost
+from gossamer.mesh.extensions.dask import machine, network, protocol, sources
+from gossamer.mesh.extensions.dask.certificate import new_credentials
 from gossamer.sim import World
-from mesh.extensions.dask import machine, network, protocol, sources
-from mesh.extensions.dask.certificate import new_credentials
-from mesh.transport.system.processes import ProcessTree
+from gossamer.transport.system.processes import ProcessTree
 from tests.mesh.extensions.dask.lab import write_files
 
 MACHINE_WITHOUT_DASK = """

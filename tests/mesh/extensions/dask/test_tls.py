@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from mesh.extensions.dask.certificate import new_credentials
+from gossamer.mesh.extensions.dask.certificate import new_credentials
 
 pytestmark = pytest.mark.posix
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.posix
 @contextmanager
 def connection():
     pytest.importorskip("distributed")
-    from mesh.extensions.dask.workers import ClusterSecurity
+    from gossamer.mesh.extensions.dask.workers import ClusterSecurity
 
     security = ClusterSecurity(**new_credentials().security_options())
     listening = security.get_listen_args("scheduler")["ssl_context"]

@@ -8,12 +8,12 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
-from mesh.extensions.folders import pull as pulling
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.push import Push
-from mesh.extensions.folders.source import scan
-from sim import SimNode, World
-from sim.extensions.folders.scenarios.folders import Files, write_files
+from gossamer.mesh.extensions.folders import pull as pulling
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.push import Push
+from gossamer.mesh.extensions.folders.source import scan
+from gossamer.sim import SimNode, World
+from gossamer.sim.extensions.folders.scenarios.folders import Files, write_files
 
 
 async def last(events: AsyncIterator[Any]) -> Any:

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
 from tests.lan.lan import NEVER_S, eventually
 from tests.mesh.extensions.folders.machines import Machine
 from tests.test_docs import blocks
@@ -147,7 +147,9 @@ def test_a_runner_keeps_its_last_good_version(machines):
 def test_a_restart_loads_the_environment_again_and_reports_a_failure(machines):
     desk, _ = machines
     # Only the last push may end the failures. A retry by the runner would stop the node that this push is using.
-    desk.change_commands("from mesh.extensions.folders.cli import supervisor\nsupervisor.PAUSES_S = (0.0, 1e6)")
+    desk.change_commands(
+        "from gossamer.mesh.extensions.folders.cli import supervisor\nsupervisor.PAUSES_S = (0.0, 1e6)"
+    )
     desk.start(RUN)
     installed = desk.home / "installed"
     installed.write_text("old")

@@ -13,17 +13,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from mesh import AccessDenied, NodeConfig, StateConfig
-from mesh.extensions.folders.contents import Contents
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.push import delete
-from mesh.extensions.folders.source import read_piece, scan
-from mesh.extensions.folders.target import Target
-from mesh.extensions.folders.tree import PIECE_BYTES, File, Tree, problem_on_windows
-from mesh.transport.mesh_keys import new_secret
-from sim import World
-from sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer import AccessDenied, NodeConfig, StateConfig
+from gossamer.mesh.extensions.folders.contents import Contents
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.push import delete
+from gossamer.mesh.extensions.folders.source import read_piece, scan
+from gossamer.mesh.extensions.folders.target import Target
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, File, Tree, problem_on_windows
+from gossamer.sim import World
+from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer.transport.mesh_keys import new_secret
 from tests.mesh.extensions.folders.support import last, pull, pull_events, push, push_events
 
 

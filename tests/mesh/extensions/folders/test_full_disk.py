@@ -7,12 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from mesh.base.errors import StorageFault
-from mesh.extensions.folders.cli.runner_files import Assignment, Member
-from mesh.extensions.folders.cli.runner_node import RunnerPlugin
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.runners import wait_for_outcome
-from sim.extensions.folders.scenarios.folders import read_files
+from gossamer.mesh.base.errors import StorageFault
+from gossamer.mesh.extensions.folders.cli.runner_files import Assignment, Member
+from gossamer.mesh.extensions.folders.cli.runner_node import RunnerPlugin
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.runners import wait_for_outcome
+from gossamer.sim.extensions.folders.scenarios.folders import read_files
 from tests.mesh.extensions.folders.support import pull, push
 
 

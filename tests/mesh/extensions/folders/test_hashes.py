@@ -14,14 +14,14 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.hashes import SINGLE_SYNCS_MAX, Hashes, Tracker
-from mesh.extensions.folders.scan_cache import ScanCache
-from mesh.extensions.folders.source import scan
-from mesh.extensions.folders.tree import PIECE_BYTES, fingerprint
-from mesh.transport.system.file_systems import open_file_system
-from sim import World
-from sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.hashes import SINGLE_SYNCS_MAX, Hashes, Tracker
+from gossamer.mesh.extensions.folders.scan_cache import ScanCache
+from gossamer.mesh.extensions.folders.source import scan
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, fingerprint
+from gossamer.sim import World
+from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
+from gossamer.transport.system.file_systems import open_file_system
 from tests.mesh.extensions.folders.support import pull, push
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from gossamer import ProvidersBusy
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.folders.extension import FoldersExtension
-from mesh.extensions.folders.push import delete
-from mesh.extensions.folders.runners import Runner
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.folders.extension import FoldersExtension
+from gossamer.mesh.extensions.folders.push import delete
+from gossamer.mesh.extensions.folders.runners import Runner
 from tests.mesh.extensions.agents.test_call_each import Lab, squares
 from tests.mesh.extensions.folders.support import push
 

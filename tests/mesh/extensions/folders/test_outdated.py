@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from gossamer import Agent, Conversation, Node
-from mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
 
 
 def worker(name: str, **options) -> Node:

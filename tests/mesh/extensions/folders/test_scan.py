@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.source import scan
-from sim.extensions.folders.scenarios.folders import write_files
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.source import scan
+from gossamer.sim.extensions.folders.scenarios.folders import write_files
 
 TOKEN = "abcde-fg234-klmno-pqrst-uvwxy-q"
 PATHS = ["a.log", "b", "a/a.log", "a/b/a", "a/b/c.txt", "c/a/b", "c/b/a/b.log"]

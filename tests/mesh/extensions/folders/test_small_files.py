@@ -9,14 +9,14 @@ from random import Random
 
 import pytest
 
-from mesh import NodeConfig, StateConfig
-from mesh.extensions.blobs import small
-from mesh.extensions.folders.errors import FolderError
-from mesh.extensions.folders.target import Target
-from mesh.extensions.folders.transfers import run_all
-from mesh.extensions.folders.tree import File, Piece, pieces_of
-from sim import World
-from sim.extensions.folders.scenarios.folders import Files, read_files, write_files
+from gossamer import NodeConfig, StateConfig
+from gossamer.mesh.extensions.blobs import small
+from gossamer.mesh.extensions.folders.errors import FolderError
+from gossamer.mesh.extensions.folders.target import Target
+from gossamer.mesh.extensions.folders.transfers import run_all
+from gossamer.mesh.extensions.folders.tree import File, Piece, pieces_of
+from gossamer.sim import World
+from gossamer.sim.extensions.folders.scenarios.folders import Files, read_files, write_files
 from tests.mesh.extensions.folders.support import last, pull, push, push_events
 
 

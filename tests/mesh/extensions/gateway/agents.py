@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 
-from mesh import Agent, Call, Node, Part
+from gossamer import Agent, Call, Node, Part
 from tests.mesh.cli.fake_node import eventually
 
 ANY = "127.0.0.1:0"

@@ -20,17 +20,17 @@ from a2a.utils.errors import InvalidParamsError
 from google.protobuf.json_format import MessageToDict, ParseDict
 from jsonschema import Draft202012Validator
 
-from crdt.typed.plain import plain
-from mesh import Agent, Part
-from mesh.extensions.a2a.parts import EXACT, from_a2a, to_a2a
-from mesh.extensions.a2a.replies import ReplyBuilder
-from mesh.extensions.a2a.request_info import arguments_for
-from mesh.extensions.agents.parameters import Parameters, schema_of
-from mesh.extensions.agents.records import Capability
-from mesh.extensions.gateway.base.external_functions import add_function
-from mesh.extensions.gateway.base.mesh_access import offers_of
-from mesh.extensions.gateway.base.values import to_answer, to_arguments
-from mesh.extensions.mcp.content import (
+from gossamer import Agent, Part
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.extensions.a2a.parts import EXACT, from_a2a, to_a2a
+from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.mesh.extensions.a2a.request_info import arguments_for
+from gossamer.mesh.extensions.agents.parameters import Parameters, schema_of
+from gossamer.mesh.extensions.agents.records import Capability
+from gossamer.mesh.extensions.gateway.base.external_functions import add_function
+from gossamer.mesh.extensions.gateway.base.mesh_access import offers_of
+from gossamer.mesh.extensions.gateway.base.values import to_answer, to_arguments
+from gossamer.mesh.extensions.mcp.content import (
     from_arguments,
     from_result,
     output_schema,
@@ -38,7 +38,7 @@ from mesh.extensions.mcp.content import (
     to_result,
     to_task_result,
 )
-from mesh.extensions.tasks.journal.values import answer_schema, check_answer
+from gossamer.mesh.extensions.tasks.journal.values import answer_schema, check_answer
 from tests.mesh.extensions.a2a.test_parts import is_same, json, values
 
 ID = 1234567890123456789

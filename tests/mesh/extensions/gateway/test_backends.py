@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node, TaskContext
-from mesh.extensions.gateway.backends.base import NoEndpoint
-from mesh.extensions.gateway.backends.local import LocalBackend
-from mesh.extensions.gateway.backends.on_mesh import MeshBackend
-from mesh.extensions.gateway.backends.part_stream import UNREAD_MAX
-from mesh.extensions.gateway.backends.remote import Remote
-from mesh.extensions.gateway.backends.suite import *  # noqa: F403
-from mesh.extensions.gateway.backends.suite import talk
+from gossamer import Agent, Node, TaskContext
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
+from gossamer.mesh.extensions.gateway.backends.local import LocalBackend
+from gossamer.mesh.extensions.gateway.backends.on_mesh import MeshBackend
+from gossamer.mesh.extensions.gateway.backends.part_stream import UNREAD_MAX
+from gossamer.mesh.extensions.gateway.backends.remote import Remote
+from gossamer.mesh.extensions.gateway.backends.suite import *  # noqa: F403
+from gossamer.mesh.extensions.gateway.backends.suite import talk
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes
 
@@ -32,7 +32,7 @@ async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Any]:
             made = Elsewhere(host, access)
             if request.param == "a2a":
                 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-                from mesh.extensions.a2a.gateway import A2AGateway
+                from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 
                 gateway = await opened.enter_async_context(A2AGateway(access))
                 made = Outside(host, access, gateway.url)
@@ -55,7 +55,7 @@ class Elsewhere(MeshBackend):
 
 def Outside(host: Node, access: Node, url: str) -> Any:
     """Agents live on the mesh, and are reached by A2A."""
-    from mesh.extensions.a2a.backend import A2ABackend
+    from gossamer.mesh.extensions.a2a.backend import A2ABackend
 
     class Backend(A2ABackend):
         async def spawn_local_agent(self, agent: Agent) -> str:

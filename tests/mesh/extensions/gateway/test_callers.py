@@ -22,13 +22,13 @@ from mcp import MCPError
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 
-from mesh import Agent, Call, Node, TaskContext
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.gateway.base import mesh_access, stopping
-from mesh.extensions.gateway.http.outbound import Outbound
-from mesh.extensions.http.admission import Limits
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.mcp.server import MCPGateway
+from gossamer import Agent, Call, Node, TaskContext
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.gateway.base import mesh_access, stopping
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound
+from gossamer.mesh.extensions.http.admission import Limits
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.mcp.server import MCPGateway
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import message
 from tests.mesh.extensions.gateway.agents import ANY

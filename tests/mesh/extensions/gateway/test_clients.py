@@ -29,7 +29,7 @@ import pytest_asyncio
 from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 from cryptography.x509 import load_pem_x509_certificate
 
-from mesh import Agent, Node, TaskContext
+from gossamer import Agent, Node, TaskContext
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import two_nodes
 from tests.mesh.extensions.gateway.certificates import Authority
@@ -179,8 +179,8 @@ def nginx(folder: Path, site: str, listening: socket.socket) -> Iterator[None]:
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     """Only the addresses differ from the manual. A card names the public URL, so direct clients have own gateways."""
-    from mesh.extensions.a2a.gateway import A2AGateway
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
 
     folder, manual = tmp_path_factory.mktemp("nginx"), MANUAL.read_text(encoding="utf-8")
     (config,) = re.findall(r"```nginx\n(.*?)```", manual, re.DOTALL)
@@ -190,7 +190,7 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     tokens.write_text("".join(f"{TOKEN}{client}\n" for client in A2A_CLIENTS | MCP_CLIENTS))
 
     async with two_nodes(host()) as nodes, AsyncExitStack() as opened:
-        opened.enter_context(patch("mesh.extensions.mcp.progress.HEARTBEAT_S", 0.1))
+        opened.enter_context(patch("gossamer.mesh.extensions.mcp.progress.HEARTBEAT_S", 0.1))
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
         address = f"127.0.0.1:{listening.getsockname()[1]}"
         trust_store = write_trust_store(authority.path)

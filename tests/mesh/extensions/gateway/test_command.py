@@ -18,9 +18,9 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 import httpx
 from a2a.client import ClientConfig, create_client
 
-from mesh.control.errors import Misused
-from mesh.extensions.gateway.cli.endpoints import Gateways, prepare
-from mesh.extensions.gateway.cli.member import main
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.gateway.cli.endpoints import Gateways, prepare
+from gossamer.mesh.extensions.gateway.cli.member import main
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer, home
 from tests.mesh.extensions.a2a.test_a2a import answers, message
@@ -28,7 +28,7 @@ from tests.mesh.extensions.a2a.test_a2a import answers, message
 __all__ = ["home"]
 
 AGENT = '''
-from mesh import Agent, TaskContext
+from gossamer import Agent, TaskContext
 
 agent = Agent("worker")
 
@@ -48,7 +48,7 @@ async def echo(ctx: TaskContext, text: str) -> str:
 def running(home: dict[str, str], *arguments: str) -> Iterator[dict[str, Any]]:
     """What the command says when it is ready; it ends with the block, and well."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "mesh.cli", *arguments, "--json"], env=home, text=True, stdin=subprocess.DEVNULL,
+        [sys.executable, "-m", "gossamer.mesh.cli", *arguments, "--json"], env=home, text=True, stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
     )  # fmt: skip
     try:

@@ -11,12 +11,12 @@ pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
 from mcp import Client
 
-from mesh import Agent
-from mesh.control.server import ControlServer
-from mesh.extensions.agents.records import Capability
-from mesh.extensions.gateway.base.mesh_access import offers_of
-from mesh.extensions.mcp.cli.node_access import ControlAccess
-from mesh.extensions.mcp.server import MCPGateway
+from gossamer import Agent
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.agents.records import Capability
+from gossamer.mesh.extensions.gateway.base.mesh_access import offers_of
+from gossamer.mesh.extensions.mcp.cli.node_access import ControlAccess
+from gossamer.mesh.extensions.mcp.server import MCPGateway
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes
 

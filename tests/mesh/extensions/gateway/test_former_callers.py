@@ -11,8 +11,8 @@ import pytest
 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.gateway.http.outbound import Outbound
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.gateway.http.outbound import Outbound
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.gateway.test_callers import OTHER, OWNER, Client, Mesh, is_unknown
 

@@ -22,10 +22,10 @@ from aiohttp import web
 from uvicorn import Config
 from uvicorn.server import ServerState
 
-from mesh.extensions.gateway.http.protocol import HttpProtocol
-from mesh.extensions.gateway.http.server import listen, serving
-from mesh.extensions.http.request_checks import App
-from mesh.extensions.http.server import serving_app
+from gossamer.mesh.extensions.gateway.http.protocol import HttpProtocol
+from gossamer.mesh.extensions.gateway.http.server import listen, serving
+from gossamer.mesh.extensions.http.request_checks import App
+from gossamer.mesh.extensions.http.server import serving_app
 from tests.lan.lan import NEVER_S
 
 H2C = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"  # Java, and curl --http2

@@ -26,19 +26,19 @@ from a2a.utils.errors import A2AError
 from aiohttp import web
 from google.protobuf.json_format import ParseDict
 
-from mesh import Agent, Conversation, HandlerFailed, Node, Part, TaskContext
-from mesh.extensions.a2a import exchange
-from mesh.extensions.a2a.client import _parts, value_of
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.replies import ReplyBuilder
-from mesh.extensions.agents.results import marked
-from mesh.extensions.gateway.backends.base import NoEndpoint
-from mesh.extensions.gateway.backends.http_errors import explain_response
-from mesh.extensions.mcp import transports
-from mesh.extensions.mcp.arguments import for_tool
-from mesh.extensions.mcp.client import _result
-from mesh.extensions.mcp.content import check_result, from_content, output_schema
-from mesh.extensions.mcp.open_requests import OpenRequests
+from gossamer import Agent, Conversation, HandlerFailed, Node, Part, TaskContext
+from gossamer.mesh.extensions.a2a import exchange
+from gossamer.mesh.extensions.a2a.client import _parts, value_of
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.mesh.extensions.agents.results import marked
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
+from gossamer.mesh.extensions.gateway.backends.http_errors import explain_response
+from gossamer.mesh.extensions.mcp import transports
+from gossamer.mesh.extensions.mcp.arguments import for_tool
+from gossamer.mesh.extensions.mcp.client import _result
+from gossamer.mesh.extensions.mcp.content import check_result, from_content, output_schema
+from gossamer.mesh.extensions.mcp.open_requests import OpenRequests
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.gateway.external_servers import PROCESS, web_server

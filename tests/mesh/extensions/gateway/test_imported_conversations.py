@@ -12,10 +12,10 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 
 from a2a.types import AgentCard
 
-from mesh import Agent, Conversation, HandlerFailed, Node, ProvidersBusy, TaskContext
-from mesh.extensions.a2a.backend import A2ABackend
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.gateway.backends.base import Turn, parts_of
+from gossamer import Agent, Conversation, HandlerFailed, Node, ProvidersBusy, TaskContext
+from gossamer.mesh.extensions.a2a.backend import A2ABackend
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.gateway.backends.base import Turn, parts_of
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.gateway.external_servers import web_server
 from tests.mesh.extensions.gateway.test_imported_replies import Scripted, task
@@ -93,7 +93,7 @@ async def test_the_context_that_an_agent_names_is_used_from_then_on(monkeypatch:
             return super().send_message(request)
 
     asking = {"task": task("INPUT_REQUIRED", "When?")["task"] | {"contextId": "theirs"}}
-    monkeypatch.setattr("mesh.extensions.a2a.backend.create_client", AsyncMock(return_value=Naming([asking])))
+    monkeypatch.setattr("gossamer.mesh.extensions.a2a.backend.create_client", AsyncMock(return_value=Naming([asking])))
     monkeypatch.setattr("a2a.client.A2ACardResolver.get_agent_card", AsyncMock(return_value=AgentCard()))
     backend = A2ABackend()
     connection = await backend.connect("http://127.0.0.1/agent")

@@ -16,20 +16,28 @@ from a2a.types import StreamResponse, Task
 from google.protobuf.json_format import ParseDict
 from mcp import Client, MCPError
 
-from mesh import HandlerFailed, Node, Part
-from mesh.extensions.a2a.backend import card_urls
-from mesh.extensions.a2a.client import value_of
-from mesh.extensions.a2a.exchange import exchange
-from mesh.extensions.a2a.replies import ReplyBuilder
-from mesh.extensions.agents.records import Capability
-from mesh.extensions.gateway.backends.imported import Failure
-from mesh.extensions.gateway.base.external_functions import as_words
-from mesh.extensions.gateway.base.mesh_access import offers_of
-from mesh.extensions.gateway.base.values import DECLARED
-from mesh.extensions.mcp.client import _result
-from mesh.extensions.mcp.content import URI, from_content, from_error, from_result, remarks, to_content, to_result
-from mesh.extensions.mcp.replies import all_tools, reply_in
-from mesh.extensions.mcp.server import MCPGateway
+from gossamer import HandlerFailed, Node, Part
+from gossamer.mesh.extensions.a2a.backend import card_urls
+from gossamer.mesh.extensions.a2a.client import value_of
+from gossamer.mesh.extensions.a2a.exchange import exchange
+from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.mesh.extensions.agents.records import Capability
+from gossamer.mesh.extensions.gateway.backends.imported import Failure
+from gossamer.mesh.extensions.gateway.base.external_functions import as_words
+from gossamer.mesh.extensions.gateway.base.mesh_access import offers_of
+from gossamer.mesh.extensions.gateway.base.values import DECLARED
+from gossamer.mesh.extensions.mcp.client import _result
+from gossamer.mesh.extensions.mcp.content import (
+    URI,
+    from_content,
+    from_error,
+    from_result,
+    remarks,
+    to_content,
+    to_result,
+)
+from gossamer.mesh.extensions.mcp.replies import all_tools, reply_in
+from gossamer.mesh.extensions.mcp.server import MCPGateway
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.gateway.external_servers import HELLO

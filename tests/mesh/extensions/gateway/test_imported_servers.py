@@ -23,14 +23,14 @@ from a2a.types import AgentCapabilities, AgentCard, AgentInterface, AgentSkill, 
 from starlette.applications import Starlette
 from starlette.responses import Response
 
-from mesh import Agent, Conversation, HandlerFailed, Node, NoProvider, ProvidersBusy
-from mesh.extensions.a2a.replies import ReplyBuilder
-from mesh.extensions.agents.control import agent_fields
-from mesh.extensions.agents.records import CAPABILITIES_MAX
-from mesh.extensions.gateway.backends import imported
-from mesh.extensions.gateway.backends.base import NoEndpoint
-from mesh.extensions.gateway.http.server import address_of, listen, serving
-from mesh.extensions.mcp.server import MCPGateway
+from gossamer import Agent, Conversation, HandlerFailed, Node, NoProvider, ProvidersBusy
+from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.mesh.extensions.agents.control import agent_fields
+from gossamer.mesh.extensions.agents.records import CAPABILITIES_MAX
+from gossamer.mesh.extensions.gateway.backends import imported
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
+from gossamer.mesh.extensions.gateway.http.server import address_of, listen, serving
+from gossamer.mesh.extensions.mcp.server import MCPGateway
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import ANY, two_nodes, worker

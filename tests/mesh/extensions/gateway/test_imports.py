@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from mesh import HandlerFailed, Node, NodeId, ProvidersBusy
-from mesh.extensions.gateway.backends.base import NoEndpoint
-from mesh.extensions.http.callers import Caller
+from gossamer import HandlerFailed, Node, NodeId, ProvidersBusy
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes, worker
@@ -48,7 +48,7 @@ async def both() -> AsyncIterator[tuple[Node, Node]]:
 
 async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 
     access, away = both
     async with A2AGateway(access, tokens={TOKEN: Caller("away")}) as gateway:
@@ -75,7 +75,7 @@ async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
 
 async def test_a_card_that_another_key_signed_is_refused(both: Any) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 
     access, away = both
     async with A2AGateway(access) as gateway:
@@ -86,7 +86,7 @@ async def test_a_card_that_another_key_signed_is_refused(both: Any) -> None:
 
 async def test_tools_of_a_server_over_http(both: Any) -> None:
     pytest.importorskip("mcp", reason="needs gossamer[mcp]")
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
 
     access, away = both
     async with MCPGateway(access, tokens={TOKEN: Caller("away")}) as gateway:

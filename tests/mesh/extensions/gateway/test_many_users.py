@@ -20,9 +20,9 @@ from examples.users import worker
 from gossamer import Node
 from gossamer.a2a import A2AGateway, Caller, Limits, Outbound
 from gossamer.mcp import MCPGateway
-from mesh.base.waits import wait_until
-from mesh.extensions.a2a.push_targets import PushTargets
-from mesh.extensions.tasks.scheduling.slots import AT_ONCE
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.extensions.a2a.push_targets import PushTargets
+from gossamer.mesh.extensions.tasks.scheduling.slots import AT_ONCE
 from tests.lan.lan import eventually, free_ports
 from tests.test_docs import ROOT, Reader, blocks
 
@@ -242,7 +242,7 @@ async def test_full_slots_and_a_full_queue_stop_only_their_user(service, monkeyp
     for _ in range(AT_ONCE + 5):
         await ada.report("long", {"returnImmediately": True})
     await wait_until(lambda: service.long_drafts == AT_ONCE, 0.01)
-    monkeypatch.setattr("mesh.extensions.tasks.scheduling.pending_count.PENDING_MAX", 3)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.scheduling.pending_count.PENDING_MAX", 3)
     assert "error" in await ada.send("report", {"topic": "long"}, {"returnImmediately": True})
     assert await bob.is_served()
 
@@ -268,7 +268,7 @@ async def test_too_many_streams_stop_only_their_user(service):
 
 
 async def test_each_user_has_their_own_limit_of_webhooks(service, monkeypatch):
-    monkeypatch.setattr("mesh.extensions.a2a.push_targets.TASKS_MAX", 2)
+    monkeypatch.setattr("gossamer.mesh.extensions.a2a.push_targets.TASKS_MAX", 2)
     for user in await service.connect("ada", "bob"):
         hook = {"url": user.urls["a2a"]}
         await user.report("tea", {"taskPushNotificationConfig": hook})
@@ -281,7 +281,7 @@ async def test_each_user_has_their_own_limit_of_webhooks(service, monkeypatch):
 
 async def test_a_new_webhook_does_not_read_those_of_other_tasks(service, monkeypatch):
     """That work blocks the gateway, and would grow with the webhooks of any one user."""
-    monkeypatch.setattr("mesh.extensions.a2a.push.POLL_S", 3600)
+    monkeypatch.setattr("gossamer.mesh.extensions.a2a.push.POLL_S", 3600)
     ada, bob = await service.connect("ada", "bob")
     hook = {"url": ada.urls["a2a"]}
     old = await ada.report("tea")

@@ -17,11 +17,18 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from mesh.extensions.gateway.http import provider_keys
-from mesh.extensions.gateway.http.oidc import Oidc
-from mesh.extensions.gateway.http.provider_keys import AGAIN_S, ANSWER_BYTES_MAX, REFRESH_S, RETRY_S, STALE_S, TRUST_S
-from mesh.extensions.http.admission import Admission, Refused
-from mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.gateway.http import provider_keys
+from gossamer.mesh.extensions.gateway.http.oidc import Oidc
+from gossamer.mesh.extensions.gateway.http.provider_keys import (
+    AGAIN_S,
+    ANSWER_BYTES_MAX,
+    REFRESH_S,
+    RETRY_S,
+    STALE_S,
+    TRUST_S,
+)
+from gossamer.mesh.extensions.http.admission import Admission, Refused
+from gossamer.mesh.extensions.http.callers import Caller
 
 ADA = Caller("ada", "team-a")
 KEYS: dict[str, tuple[Any, str]] = {

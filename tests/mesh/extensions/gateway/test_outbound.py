@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound, is_public
+from gossamer.mesh.extensions.gateway.http.outbound import NotAllowed, Outbound, is_public
 
 NAMES = {
     "public.test": ["93.184.215.14"], "inside.test": ["10.0.0.7"], "both.test": ["93.184.215.14", "127.0.0.1"],

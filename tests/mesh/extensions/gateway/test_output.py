@@ -16,16 +16,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Raw
 
-from mesh import Agent, TaskContext
-from mesh.extensions.a2a.backend import A2ABackend
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.parts import from_a2a
-from mesh.extensions.a2a.raw import packed
-from mesh.extensions.a2a.task_view import View
-from mesh.extensions.gateway.backends.on_mesh import MeshBackend
-from mesh.extensions.tasks.journal import entries, values
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status
+from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.a2a.backend import A2ABackend
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.parts import from_a2a
+from gossamer.mesh.extensions.a2a.raw import packed
+from gossamer.mesh.extensions.a2a.task_view import View
+from gossamer.mesh.extensions.gateway.backends.on_mesh import MeshBackend
+from gossamer.mesh.extensions.tasks.journal import entries, values
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status
 from tests.mesh.extensions.gateway.agents import two_nodes
 
 

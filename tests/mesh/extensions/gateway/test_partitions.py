@@ -19,19 +19,19 @@ from a2a.utils.errors import InternalError
 from google.protobuf.json_format import ParseDict
 
 from gossamer import Agent, TaskContext
-from mesh.extensions.a2a.executor import A2AExecutorAgent
-from mesh.extensions.a2a.listing import listed
-from mesh.extensions.a2a.push import Push
-from mesh.extensions.a2a.push_targets import PushTargets
-from mesh.extensions.a2a.request_info import RequestInfo, Target
-from mesh.extensions.a2a.task_view import apply_event
-from mesh.extensions.a2a.tasks import Tasks
-from mesh.extensions.gateway.base.stopping import Stopping
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.mcp.progress import Progress
-from mesh.extensions.mcp.task_tools import TaskCall
-from mesh.extensions.mcp.tool_access import NodeToolAccess
-from sim import SimNode, World
+from gossamer.mesh.extensions.a2a.executor import A2AExecutorAgent
+from gossamer.mesh.extensions.a2a.listing import listed
+from gossamer.mesh.extensions.a2a.push import Push
+from gossamer.mesh.extensions.a2a.push_targets import PushTargets
+from gossamer.mesh.extensions.a2a.request_info import RequestInfo, Target
+from gossamer.mesh.extensions.a2a.task_view import apply_event
+from gossamer.mesh.extensions.a2a.tasks import Tasks
+from gossamer.mesh.extensions.gateway.base.stopping import Stopping
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.mcp.progress import Progress
+from gossamer.mesh.extensions.mcp.task_tools import TaskCall
+from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess
+from gossamer.sim import SimNode, World
 from tests.mesh.extensions.tasks.support import start, submit
 
 

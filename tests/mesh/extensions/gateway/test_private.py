@@ -18,12 +18,12 @@ from a2a.utils.errors import A2AError
 
 from gossamer import AccessDenied, Agent, Call, TaskContext
 from gossamer.a2a import A2AGateway
-from mesh.extensions.a2a.push import Push
-from mesh.extensions.a2a.push_targets import PushTargets
-from mesh.extensions.a2a.task_origins import SPACE
-from mesh.extensions.gateway.base.mesh_access import NodeAccess
-from mesh.extensions.http.callers import Caller
-from mesh.trust.statements import Grant, Privacy, Withdrawal
+from gossamer.mesh.extensions.a2a.push import Push
+from gossamer.mesh.extensions.a2a.push_targets import PushTargets
+from gossamer.mesh.extensions.a2a.task_origins import SPACE
+from gossamer.mesh.extensions.gateway.base.mesh_access import NodeAccess
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.a2a.test_a2a import answers, message
 from tests.mesh.extensions.audit.test_callers import BEARER, TOKEN, Hall

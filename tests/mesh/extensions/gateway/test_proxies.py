@@ -16,10 +16,10 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from mesh.extensions.http.admission import Admission, Limits
-from mesh.extensions.http.callers import Anyone, Caller, IssuedTokens, Tokens
-from mesh.extensions.http.proxies import Proxies, PublicAddress, public_url
-from mesh.extensions.http.request_checks import RequestChecks
+from gossamer.mesh.extensions.http.admission import Admission, Limits
+from gossamer.mesh.extensions.http.callers import Anyone, Caller, IssuedTokens, Tokens
+from gossamer.mesh.extensions.http.proxies import Proxies, PublicAddress, public_url
+from gossamer.mesh.extensions.http.request_checks import RequestChecks
 
 TOKEN = "0123456789abcdef"
 STRANGER = "192.0.2.1"

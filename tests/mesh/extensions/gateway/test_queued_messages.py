@@ -16,9 +16,9 @@ from a2a.types import AgentCard
 from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError
 
 from gossamer import Agent, Conversation, HandlerFailed, Node, NotAsked, Part, Remote, Reply, TaskContext
-from mesh.extensions.a2a.backend import A2ABackend
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.gateway.backends.local import LocalBackend
+from gossamer.mesh.extensions.a2a.backend import A2ABackend
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.gateway.backends.local import LocalBackend
 from tests.mesh.extensions.gateway.test_imported_conversations import node
 from tests.mesh.extensions.gateway.test_imported_replies import Scripted, task
 from tests.mesh.extensions.tasks.test_watchers import flaky_writer, kept_parts
@@ -168,7 +168,9 @@ async def test_an_answer_that_may_take_effect_is_not_repeated(monkeypatch, error
             return super().send_message(request)
 
     asking = task("INPUT_REQUIRED", "When?")
-    monkeypatch.setattr("mesh.extensions.a2a.backend.create_client", AsyncMock(return_value=Refusing([asking], asking)))
+    monkeypatch.setattr(
+        "gossamer.mesh.extensions.a2a.backend.create_client", AsyncMock(return_value=Refusing([asking], asking))
+    )
     monkeypatch.setattr("a2a.client.A2ACardResolver.get_agent_card", AsyncMock(return_value=AgentCard()))
     backend = A2ABackend()
     remote = Remote(backend, "http://127.0.0.1/agent", "c")

@@ -13,7 +13,7 @@ import pytest
 from msgspec import Meta
 
 from gossamer import Agent, ControlSocket, Node, NotAsked, TaskContext
-from mesh.cli.__main__ import run
+from gossamer.mesh.cli.__main__ import run
 from tests.mesh.extensions.gateway.agents import ANY
 
 
@@ -78,8 +78,8 @@ async def test_a_handle_and_the_command_name_the_accepted_answers(node: Node, tm
 
 async def test_a_conversation_names_the_accepted_answers(node: Node) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from mesh.extensions.a2a.backend import A2ABackend
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.backend import A2ABackend
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 
     backend = A2ABackend()
     async with A2AGateway(node) as gateway:
@@ -93,7 +93,7 @@ async def test_a_conversation_names_the_accepted_answers(node: Node) -> None:
 
 async def test_the_mcp_gateway_names_the_accepted_answers(node: Node) -> None:
     mcp = pytest.importorskip("mcp", reason="needs gossamer[mcp]")
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
     from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, text
 
     async with MCPGateway(node) as gateway, mcp.Client(gateway.url) as client:

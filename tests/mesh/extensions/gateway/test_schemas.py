@@ -22,10 +22,10 @@ import pydantic
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
-from crdt.typed.plain import plain
-from mesh.extensions.agents.large_values import pack
-from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.mcp.content import input_schema, output_schema, to_result
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.extensions.agents.large_values import pack
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.mcp.content import input_schema, output_schema, to_result
 
 
 class Size(Enum):

@@ -22,10 +22,10 @@ from a2a.types import Part as OutsidePart
 from a2a.utils.errors import TaskNotCancelableError, UnsupportedOperationError
 from mcp import Client, StdioServerParameters
 
-from mesh import Agent, TaskContext
-from mesh.extensions.a2a.executor import A2AExecutorAgent
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.parts import from_a2a
+from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.a2a.executor import A2AExecutorAgent
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.parts import from_a2a
 from tests.mesh.cli.nodes import LONG, Nodes, until
 from tests.mesh.extensions.a2a.test_a2a import answers, message
 from tests.mesh.extensions.gateway.agents import two_nodes
@@ -131,7 +131,7 @@ async def test_an_executor_asks_the_same_twice_and_makes_a_large_artifact() -> N
 @pytest.mark.slow
 async def test_mcp_asks_one_question_after_the_other(nodes: Nodes, transport: str) -> None:
     nodes.start("ann", *GATEWAYS)
-    stdio = StdioServerParameters(command=sys.executable, args=["-m", "mesh.cli", "mcp"], env=nodes.home)
+    stdio = StdioServerParameters(command=sys.executable, args=["-m", "gossamer.mesh.cli", "mcp"], env=nodes.home)
     async with Client(nodes.ready["ann"]["mcp"] if transport == "http" else stdio) as client:
         first = next_call(await client.call_tool("order"))
         nodes.show_when(first["task"], lambda task: len(task["questions"]) == 2)

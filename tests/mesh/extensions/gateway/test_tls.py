@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 pytest.importorskip("uvicorn", reason="needs gossamer[a2a] or gossamer[mcp]")
 
-from mesh import Agent, Node
-from mesh.extensions.gateway.backends.base import NoEndpoint
-from mesh.extensions.http.admission import Limits
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.http.tls import Certificates, Tls
+from gossamer import Agent, Node
+from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
+from gossamer.mesh.extensions.http.admission import Limits
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.http.tls import Certificates, Tls
 from tests.mesh.extensions.gateway.agents import two_nodes, worker
 from tests.mesh.extensions.gateway.certificates import Authority, key_in_pem
 
@@ -58,7 +58,7 @@ async def test_a2a_callers_are_known_by_their_certificates(nodes: Any, authority
     import httpx
     from a2a.client import ClientConfig, create_client
 
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
     from tests.mesh.extensions.a2a.test_a2a import answers, message
 
     async with A2AGateway(nodes[1], "0.0.0.0:0", tls=tls, tokens=Certificates({"ann": "team-a"})) as gateway:
@@ -89,7 +89,7 @@ async def test_grpc_callers_are_known_by_their_certificates_and_limited(
     grpc = pytest.importorskip("grpc", reason="needs gossamer[a2a-grpc]")
     from a2a.types.a2a_pb2_grpc import A2AServiceStub
 
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
     from tests.mesh.extensions.a2a.test_a2a import message
 
     def channel(name: str) -> Any:
@@ -118,7 +118,7 @@ async def test_mcp_callers_are_known_by_their_certificates(nodes: Any, authority
     from mcp import Client
     from mcp.client.streamable_http import streamable_http_client
 
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
 
     async with (
         MCPGateway(nodes[1], tls=tls, tokens=Certificates({"spiffe://mesh/ann": "team-a"})) as gateway,
@@ -133,7 +133,7 @@ async def test_tokens_over_tls_need_no_certificate(nodes: Any, authority: Author
     pytest.importorskip("mcp", reason="needs gossamer[mcp]")
     import httpx2
 
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
 
     tls = Tls(authority.sign("server"))
     async with (
@@ -183,8 +183,8 @@ def test_a_file_that_is_missing_is_named(tmp_path: Path) -> None:
 async def test_a_mesh_calls_another_one_with_its_certificate(nodes: Any, authority: Authority, tls: Tls) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
     pytest.importorskip("mcp", reason="needs gossamer[mcp]")
-    from mesh.extensions.a2a.gateway import A2AGateway
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
 
     own = as_client(authority, authority.sign("away"))
     async with (
@@ -237,7 +237,7 @@ def test_after_a_renewal_new_connections_get_the_new_certificate(
 async def test_grpc_clients_get_the_new_certificate_after_a_renewal(nodes: Any, authority: Authority) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
     pytest.importorskip("grpc", reason="needs gossamer[a2a-grpc]")
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 
     path = authority.sign("server")
     async with A2AGateway(nodes[1], grpc="127.0.0.1:0", tls=Tls(path), tokens={TOKEN: Caller("ada")}) as gateway:

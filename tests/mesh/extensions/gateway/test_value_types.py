@@ -17,18 +17,18 @@ from a2a.client import create_client
 from a2a.types import GetTaskRequest, Message, TaskState
 from mcp import Client
 
-from crdt.typed.plain import plain
-from mesh import Agent, Node, Part, TaskContext
-from mesh.control.server import ControlServer
-from mesh.extensions.a2a.gateway import A2AGateway
-from mesh.extensions.a2a.parts import from_a2a
-from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
-from mesh.extensions.gateway.backends.base import Turn
-from mesh.extensions.gateway.backends.local import LocalBackend
-from mesh.extensions.gateway.backends.on_mesh import MeshBackend
-from mesh.extensions.mcp.cli.node_access import ControlAccess
-from mesh.extensions.mcp.content import from_content
-from mesh.extensions.mcp.server import MCPGateway, ToolServer
+from gossamer import Agent, Node, Part, TaskContext
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+from gossamer.mesh.extensions.a2a.parts import from_a2a
+from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
+from gossamer.mesh.extensions.gateway.backends.base import Turn
+from gossamer.mesh.extensions.gateway.backends.local import LocalBackend
+from gossamer.mesh.extensions.gateway.backends.on_mesh import MeshBackend
+from gossamer.mesh.extensions.mcp.cli.node_access import ControlAccess
+from gossamer.mesh.extensions.mcp.content import from_content
+from gossamer.mesh.extensions.mcp.server import MCPGateway, ToolServer
 from tests.mesh.extensions.a2a.test_a2a import answers, message
 from tests.mesh.extensions.gateway.agents import two_nodes
 

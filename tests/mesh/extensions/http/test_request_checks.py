@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from mesh.extensions.http.admission import Admission, Limits
-from mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens
-from mesh.extensions.http.request_checks import CALLER, RequestChecks
-from mesh.extensions.http.token_file import name_of
+from gossamer.mesh.extensions.http.admission import Admission, Limits
+from gossamer.mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens
+from gossamer.mesh.extensions.http.request_checks import CALLER, RequestChecks
+from gossamer.mesh.extensions.http.token_file import name_of
 from tests.mesh.cli.fake_node import eventually
 
 TOKEN = "0123456789abcdef"

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from mesh.extensions.http import token_file
-from mesh.extensions.http.callers import Caller, Tokens
-from mesh.extensions.http.refusal_log import LINES_MAX, PERIOD_S, RefusalLog
-from mesh.extensions.http.token_file import WRITE_S
+from gossamer.mesh.extensions.http import token_file
+from gossamer.mesh.extensions.http.callers import Caller, Tokens
+from gossamer.mesh.extensions.http.refusal_log import LINES_MAX, PERIOD_S, RefusalLog
+from gossamer.mesh.extensions.http.token_file import WRITE_S
 
 ONE, TWO, NEW = "1" * 20, "2" * 20, "3" * 20
 TEXT = f"# für alle\n{ONE} ada team-a\n{TWO} bob\n"

@@ -15,9 +15,9 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from mesh import Agent, Call, Part, TaskContext
-from mesh.extensions.gateway.base.external_functions import add_function
-from mesh.extensions.mcp.server import MCPGateway
+from gossamer import Agent, Call, Part, TaskContext
+from gossamer.mesh.extensions.gateway.base.external_functions import add_function
+from gossamer.mesh.extensions.mcp.server import MCPGateway
 from tests.mesh.extensions.gateway.agents import two_nodes
 
 PAUSE_S = 0.05  # between two reports of progress, as the suite asks

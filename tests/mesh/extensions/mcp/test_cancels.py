@@ -15,12 +15,12 @@ import httpx2
 from mcp import Client
 from mcp_types.version import HANDSHAKE_PROTOCOL_VERSIONS
 
-from mesh import Agent, Node, TaskContext
-from mesh.base.waits import wait_until
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.mcp import sessions
-from mesh.extensions.mcp.server import MCPGateway
-from mesh.extensions.mcp.tool_access import NodeToolAccess
+from gossamer import Agent, Node, TaskContext
+from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.mcp import sessions
+from gossamer.mesh.extensions.mcp.server import MCPGateway
+from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes

@@ -20,16 +20,16 @@ from mcp import Client, MCPError
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 
-from crdt.typed.plain import plain
-from mesh import Agent, Node, Part, TaskContext
-from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
-from mesh.extensions.gateway.base.mesh_access import Offer
-from mesh.extensions.gateway.base.values import with_parts
-from mesh.extensions.http.admission import REQUEST_BYTES_MAX, Limits
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.mcp.content import from_result, to_result
-from mesh.extensions.mcp.names import Target, ToolNames
-from mesh.extensions.mcp.server import MCPGateway
+from gossamer import Agent, Node, Part, TaskContext
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
+from gossamer.mesh.extensions.gateway.base.mesh_access import Offer
+from gossamer.mesh.extensions.gateway.base.values import with_parts
+from gossamer.mesh.extensions.http.admission import REQUEST_BYTES_MAX, Limits
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.mcp.content import from_result, to_result
+from gossamer.mesh.extensions.mcp.names import Target, ToolNames
+from gossamer.mesh.extensions.mcp.server import MCPGateway
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes, worker
 

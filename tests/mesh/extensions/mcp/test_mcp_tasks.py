@@ -22,13 +22,13 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 from pydantic import Field, create_model
 
-from mesh import Agent, Node, Part, TaskContext
-from mesh.control.server import ControlServer
-from mesh.extensions.http.callers import Caller
-from mesh.extensions.mcp.forms import form_for
-from mesh.extensions.mcp.server import MCPGateway
-from mesh.extensions.mcp.task_tools import ROUNDS_MAX
-from mesh.extensions.tasks.journal.values import answer_schema, check_answer
+from gossamer import Agent, Node, Part, TaskContext
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.mcp.forms import form_for
+from gossamer.mesh.extensions.mcp.server import MCPGateway
+from gossamer.mesh.extensions.mcp.task_tools import ROUNDS_MAX
+from gossamer.mesh.extensions.tasks.journal.values import answer_schema, check_answer
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import ANY, two_nodes
 from tests.test_docs import environment
@@ -213,7 +213,7 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
 
     node.add(slow)
     user, errors = User(), tmp_path / "errors"
-    arguments = ["-m", "mesh.cli", "mcp", "--data", str(tmp_path)]
+    arguments = ["-m", "gossamer.mesh.cli", "mcp", "--data", str(tmp_path)]
     command = StdioServerParameters(command=sys.executable, args=arguments, env=environment())
     async with AsyncExitStack() as opened:
         async with reachable(node):
@@ -306,7 +306,7 @@ def test_other_types_have_no_form(returns: Any) -> None:
 @pytest.mark.parametrize("mode", ["auto", "legacy"])
 @pytest.mark.parametrize("tool", ["think", "call", "stream"])
 async def test_every_long_call_sends_rising_progress(monkeypatch, tool: str, mode: str) -> None:
-    monkeypatch.setattr("mesh.extensions.mcp.progress.HEARTBEAT_S", 0.01)
+    monkeypatch.setattr("gossamer.mesh.extensions.mcp.progress.HEARTBEAT_S", 0.01)
     agent, reports = Agent("thinker"), list[float]()
 
     @agent.task("think")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from gossamer import Agent, Node, TaskContext
-from sim import World
-from sim.checkers.wiretap import mark
-from sim.extensions.namespaces.scenarios.private import grant
+from gossamer.sim import World
+from gossamer.sim.checkers.wiretap import mark
+from gossamer.sim.extensions.namespaces.scenarios.private import grant
 from tests.mesh.extensions.namespaces.test_private import HR, Team
 
 

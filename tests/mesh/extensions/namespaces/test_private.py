@@ -11,8 +11,6 @@ from typing import Any
 
 import pytest
 
-from crdt.tables.model import model_of
-from crdt.tables.outline import outline_of
 from gossamer import (
     AccessDenied,
     Agent,
@@ -28,21 +26,32 @@ from gossamer import (
     UnknownBlob,
     UnknownTask,
 )
-from mesh.control.requests import CORE, requests_in
-from mesh.control.responder import authorized
-from mesh.control.table_requests import TableRead, Target
-from mesh.control.trust_requests import Cut
-from mesh.core.control_request import ControlQuery, ControlStream, NotSo
-from mesh.core.extension import Extension
-from mesh.extensions.agents.directory import SPACE as DIRECTORY
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import encode
-from mesh.trust.statements import Grant, Privacy, Withdrawal, parse
-from mesh.trust.trust import Trust
-from sim import World
-from sim.checkers.wiretap import Wiretap, mark
-from sim.extensions.namespaces.scenarios.private import CAPABILITY, TASK, Office, clerk, grant, pry, sign, withdraw
-from sim.node import SimNode
+from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.tables.outline import outline_of
+from gossamer.mesh.control.requests import CORE, requests_in
+from gossamer.mesh.control.responder import authorized
+from gossamer.mesh.control.table_requests import TableRead, Target
+from gossamer.mesh.control.trust_requests import Cut
+from gossamer.mesh.core.control_request import ControlQuery, ControlStream, NotSo
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.agents.directory import SPACE as DIRECTORY
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.agents.records import encode
+from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal, parse
+from gossamer.mesh.trust.trust import Trust
+from gossamer.sim import World
+from gossamer.sim.checkers.wiretap import Wiretap, mark
+from gossamer.sim.extensions.namespaces.scenarios.private import (
+    CAPABILITY,
+    TASK,
+    Office,
+    clerk,
+    grant,
+    pry,
+    sign,
+    withdraw,
+)
+from gossamer.sim.node import SimNode
 from tests import inside
 
 HR = "hr"

@@ -3,11 +3,11 @@
 import pytest
 
 from gossamer import ArchiveQuery, MemoryArchive
-from mesh.extensions.archive.extension import ArchiveExtension
-from mesh.trust.statements import Privacy
-from sim import World
-from sim.checkers.wiretap import mark
-from sim.extensions.namespaces.scenarios.private import grant, withdraw
+from gossamer.mesh.extensions.archive.extension import ArchiveExtension
+from gossamer.mesh.trust.statements import Privacy
+from gossamer.sim import World
+from gossamer.sim.checkers.wiretap import mark
+from gossamer.sim.extensions.namespaces.scenarios.private import grant, withdraw
 from tests.mesh.extensions.namespaces.test_private import HR, Team
 
 SPACE = f"{HR}/{mark('space')}"

@@ -13,12 +13,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from crdt.core.errors import InvalidValue
-from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-from mesh.extensions.quotas.names import CLOCK, INHERIT
-from mesh.extensions.quotas.quota import HAND_OVER_S, HOLDS_S, Quota
-from sim import World
-from sim.node import SimNode
+from gossamer import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.mesh.extensions.quotas.names import CLOCK, INHERIT
+from gossamer.mesh.extensions.quotas.quota import HAND_OVER_S, HOLDS_S, Quota
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 
 KEY = "default/q"
 

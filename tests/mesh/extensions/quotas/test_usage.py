@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.extensions.quotas.usage import SLOTS, Usage
+from gossamer.mesh.extensions.quotas.usage import SLOTS, Usage
 
 WINDOW = 6000
 

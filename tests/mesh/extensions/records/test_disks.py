@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
-from mesh import Agent, KeepersUnreachable, Node, NoQuorum, TaskContext, TaskFailed
-from sim import SimNode, World
+from gossamer import Agent, KeepersUnreachable, Node, NoQuorum, TaskContext, TaskFailed
+from gossamer.sim import SimNode, World
 from tests import inside
 from tests.mesh.extensions.tasks.support import SECRET, Shop, result_of, start, submit, waiting_order
 
@@ -101,7 +101,9 @@ def test_a_line_that_no_keeper_can_read_is_named(world: World) -> None:
 def test_a_damaged_header_on_one_of_two_keepers_loses_no_task(
     world: World, monkeypatch: pytest.MonkeyPatch, has_forgotten_others: bool
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.records.removals._bucket", lambda key: 0)  # as after some thousand tasks
+    monkeypatch.setattr(
+        "gossamer.mesh.extensions.records.removals._bucket", lambda key: 0
+    )  # as after some thousand tasks
     a, b = start(world, 2, Shop(keep=1.0))
     task = waiting_order(world, a)
     if has_forgotten_others:

@@ -12,14 +12,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from mesh.base.errors import AccessDenied, MeshError, StorageFault
-from mesh.extensions.records import log
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.errors import NotWritten
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.records.keeper import Keeper
-from mesh.extensions.records.watches import Watches
-from mesh.extensions.records.wire import (
+from gossamer.mesh.base.errors import AccessDenied, MeshError, StorageFault
+from gossamer.mesh.extensions.records import log
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.errors import NotWritten
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.records.keeper import Keeper
+from gossamer.mesh.extensions.records.watches import Watches
+from gossamer.mesh.extensions.records.wire import (
     CREATED,
     Answer,
     Append,
@@ -40,8 +40,8 @@ from mesh.extensions.records.wire import (
     encode,
     regular_term,
 )
-from mesh.extensions.records.writer import RecordWriter
-from sim import World
+from gossamer.mesh.extensions.records.writer import RecordWriter
+from gossamer.sim import World
 
 A, B, C, D, E = MEMBERS = [bytes([letter]) * 32 for letter in b"abcde"]
 KEY = "order/10000"

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import settings
 from msgspec.structs import replace
 
-from mesh.extensions.records import log
-from mesh.extensions.records.wire import (
+from gossamer.mesh.extensions.records import log
+from gossamer.mesh.extensions.records.wire import (
     CREATED,
     Answer,
     Append,

@@ -6,10 +6,10 @@ from contextlib import suppress
 
 import pytest
 
-from mesh import KeepersUnreachable, NoQuorum, UnknownMember, UnknownTask
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.records.wire import Kind
-from sim import World
+from gossamer import KeepersUnreachable, NoQuorum, UnknownMember, UnknownTask
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.records.wire import Kind
+from gossamer.sim import World
 from tests import inside
 from tests.mesh.extensions.tasks.support import (
     Shop,

@@ -4,9 +4,9 @@ import struct
 from types import SimpleNamespace
 from zlib import crc32
 
-from mesh.extensions.records.log import FIRST_TERM, NONCE_BITS
-from mesh.extensions.records.removals import Removals
-from mesh.extensions.records.wire import Config, Header
+from gossamer.mesh.extensions.records.log import FIRST_TERM, NONCE_BITS
+from gossamer.mesh.extensions.records.removals import Removals
+from gossamer.mesh.extensions.records.wire import Config, Header
 
 KEEPERS = Config((bytes(32),))
 

@@ -7,8 +7,8 @@ from itertools import permutations
 
 import pytest
 
-from mesh import Agent, KeepersUnreachable, Node, TaskContext
-from sim import World
+from gossamer import Agent, KeepersUnreachable, Node, TaskContext
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import (
     SECRET,
     Shop,

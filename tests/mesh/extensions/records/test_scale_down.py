@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import Shop, start
 
 

@@ -7,7 +7,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from mesh.extensions.records.clock import SharedClock
+from gossamer.mesh.extensions.records.clock import SharedClock
 
 
 @pytest.mark.parametrize("cancels_first", [False, True])

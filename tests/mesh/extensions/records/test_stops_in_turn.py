@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, KeepersUnreachable, MeshError, Node, NoQuorum, TaskContext
-from sim import SimNode, World
+from gossamer import Agent, KeepersUnreachable, MeshError, Node, NoQuorum, TaskContext
+from gossamer.sim import SimNode, World
 from tests.mesh.extensions.tasks.support import (
     SECRET,
     Shop,
@@ -230,9 +230,9 @@ def test_a_stop_restores_all_copies_of_finished_tasks_or_reports_the_rest(
     world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, has_time: bool
 ) -> None:
     # Small pages and slow links stand for a long history.
-    monkeypatch.setattr("mesh.extensions.records.index.PAGE", 1)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.index.PAGE", 1)
     if not has_time:
-        monkeypatch.setattr("mesh.core.node.HAND_OVER_S", 1.0)
+        monkeypatch.setattr("gossamer.mesh.core.node.HAND_OVER_S", 1.0)
     leaving, *others = start(world, 3, Shop())
     tasks = [submit(world, leaving) for _ in range(30)]
     (spare,) = world.spawn(1, secret=SECRET)

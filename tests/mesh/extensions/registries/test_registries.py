@@ -16,14 +16,14 @@ from gossamer import (
     RegistryEntry,
     register_registry,
 )
+from gossamer.mesh.control.node_requests import diagnosis
+from gossamer.mesh.extensions.agents.cli.crew import listen_options
+from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
+from gossamer.mesh.extensions.registries.extension import WITHDRAW_S
+from gossamer.mesh.extensions.registries.registry import TTL_S, from_json, to_json
 from gossamer.sim import World
-from mesh.control.node_requests import diagnosis
-from mesh.extensions.agents.cli.crew import listen_options
-from mesh.extensions.agents.cli.crew_settings import NodeSettings
-from mesh.extensions.registries.extension import WITHDRAW_S
-from mesh.extensions.registries.registry import TTL_S, from_json, to_json
-from mesh.transport.address import read_advertised, read_join
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.transport.address import read_advertised, read_join
 
 SECRET = "the secret of a world"
 

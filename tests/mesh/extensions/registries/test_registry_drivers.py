@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from gossamer import AdapterError, Agent, Client, MemoryRegistry, Node, Registry, RegistryEntry
-from mesh.extensions.connections.supervisor import Supervisor
-from mesh.extensions.registries.source import Source
+from gossamer.mesh.extensions.connections.supervisor import Supervisor
+from gossamer.mesh.extensions.registries.source import Source
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import SHOP, Nodes, read_until
 from tests.services import Consul, Dnsmasq, Etcd, Server, ZooKeeper, free_port, need_client
@@ -305,7 +305,7 @@ async def test_the_next_consul_agent_is_used_if_one_hangs_or_fails(answer: bytes
 
 @services
 async def test_a_slow_consul_agent_is_used_if_no_other_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.registries.consul.ANSWER_S", 0)
+    monkeypatch.setattr("gossamer.mesh.extensions.registries.consul.ANSWER_S", 0)
     with Consul() as consul:
         for hosts in permutations([consul.address, f"127.0.0.1:{free_port()}"]):
             async with opened(f"consul://{','.join(hosts)}") as registry:

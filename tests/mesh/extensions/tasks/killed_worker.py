@@ -9,7 +9,7 @@ import asyncio
 import os
 import sys
 
-from mesh import Agent, Node, TaskContext
+from gossamer import Agent, Node, TaskContext
 
 SECRET = "workers-" + "0" * 24
 STEPS, STEP_S = 8, 0.05

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any
 
-from mesh import Agent, Node, TaskContext
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer import Agent, Node, TaskContext
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests import inside
 
 SECRET = "the secret of a world"

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from mesh import Agent, Fatal, TaskContext, TaskFailed
-from sim import World
+from gossamer import Agent, Fatal, TaskContext, TaskFailed
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import add
 
 

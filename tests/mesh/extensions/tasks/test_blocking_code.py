@@ -11,7 +11,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, Node, TaskContext, TaskFailed, TookTooLong
-from sim import World
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import SECRET, result_of, start, submit
 from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 

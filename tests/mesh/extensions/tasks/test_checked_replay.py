@@ -13,16 +13,16 @@ import pydantic
 import pytest
 
 from gossamer import Agent, Fatal, Node, TaskCanceled, TaskContext, TaskOver, UsageError
+from gossamer.mesh.extensions.agents.cli.arguments import Input
+from gossamer.mesh.extensions.agents.cli.schemas import Expected
+from gossamer.mesh.extensions.agents.digests import OPAQUE, digest
+from gossamer.mesh.extensions.agents.fingerprints import code_fingerprint
+from gossamer.mesh.extensions.tasks.api.handle import signal_untyped
+from gossamer.mesh.extensions.tasks.cli.task_check import check_task
+from gossamer.mesh.extensions.tasks.execution.call_digests import digests_of, once_call
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.mesh.extensions.tasks.journal.call_records import differing
 from gossamer.sim import World, survives
-from mesh.extensions.agents.cli.arguments import Input
-from mesh.extensions.agents.cli.schemas import Expected
-from mesh.extensions.agents.digests import OPAQUE, digest
-from mesh.extensions.agents.fingerprints import code_fingerprint
-from mesh.extensions.tasks.api.handle import signal_untyped
-from mesh.extensions.tasks.cli.task_check import check_task
-from mesh.extensions.tasks.execution.call_digests import digests_of, once_call
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.call_records import differing
 from tests.mesh.extensions.tasks.support import SECRET
 
 

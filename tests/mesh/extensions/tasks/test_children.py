@@ -47,7 +47,7 @@ def fan_out(world: World, parents: int, limit: int | None) -> None:
 def test_parents_end_although_their_children_exceed_the_limit_of_pending_tasks(
     world: World, monkeypatch: pytest.MonkeyPatch, limit: int | None
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.scheduling.pending_count.PENDING_MAX", 20)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.scheduling.pending_count.PENDING_MAX", 20)
     fan_out(world, 5, limit)
 
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node, TaskContext, UnknownBlob, UnknownTask
-from mesh.base.clock_steps import ClockHistory, ClockSteps
-from mesh.base.uptime import uptime_ms
-from mesh.extensions.tasks.journal.entries import NOTHING, KeySearch, Submitted, decode, encode
-from mesh.transport import system
-from sim import World
+from gossamer.mesh.base.clock_steps import ClockHistory, ClockSteps
+from gossamer.mesh.base.uptime import uptime_ms
+from gossamer.mesh.extensions.tasks.journal.entries import NOTHING, KeySearch, Submitted, decode, encode
+from gossamer.sim import World
+from gossamer.transport import system
 
 DURATION_S = 120.0
 SLACK_S = 15.0

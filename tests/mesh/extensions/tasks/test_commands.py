@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from mesh import Agent, TaskCanceled, TaskContext, TaskOver
-from mesh.extensions.agents.wire import DRAIN
-from sim import World
+from gossamer import Agent, TaskCanceled, TaskContext, TaskOver
+from gossamer.mesh.extensions.agents.wire import DRAIN
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import add, owner_of
 
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from mesh import Agent, CallInfo, Node, NodeConfig, NodeId, StateConfig, TaskContext
-from mesh.extensions.agents.waiting import HOLDER
-from sim import World
+from gossamer import Agent, CallInfo, Node, NodeConfig, NodeId, StateConfig, TaskContext
+from gossamer.mesh.extensions.agents.waiting import HOLDER
+from gossamer.sim import World
 from tests import inside
 
 TASKS = int(os.environ.get("GOSSAMER_TASKS", "1000"))  # `make soak` takes ten thousand
@@ -36,7 +36,7 @@ def echoes() -> Agent:
 @pytest.mark.slow
 async def test_finished_tasks_leave_no_memory_and_no_task_behind(tmp_path: Path, monkeypatch) -> None:
     for limit in ("blobs.placement.REMEMBERED_MAX", "records.store.RECENT_MAX"):  # caches: full at once
-        monkeypatch.setattr(f"mesh.extensions.{limit}", AT_ONCE)
+        monkeypatch.setattr(f"gossamer.mesh.extensions.{limit}", AT_ONCE)
     common = {"secret": "the secret of one test", "mesh": "tasks", "listen": "127.0.0.1:0", "discovery": False}
     async with AsyncExitStack() as stack:
         nodes = list[Node]()
@@ -98,8 +98,8 @@ async def test_an_attempt_is_freed_without_the_garbage_collector() -> None:
 @pytest.mark.slow
 def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(world: World, monkeypatch) -> None:
     kept_max, rounds, of_each = 60, 15, 20
-    monkeypatch.setattr("mesh.extensions.records.retention.YOUNG_MS", 0)
-    monkeypatch.setattr("mesh.extensions.records.removals.RIVALS_MS", 0)  # it must stay below that
+    monkeypatch.setattr("gossamer.mesh.extensions.records.retention.YOUNG_MS", 0)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.removals.RIVALS_MS", 0)  # it must stay below that
     nodes = world.spawn(3, config=NodeConfig(state=StateConfig(finished_tasks_bytes_max=1000 * kept_max)))
     for each in nodes:
         each.node.add(echoes())

@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from mesh import Agent, TaskContext
-from mesh.extensions.agents.cron import Cron, when
+from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.agents.cron import Cron, when
 
 MINUTE = timedelta(minutes=1)
 

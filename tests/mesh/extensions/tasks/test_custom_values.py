@@ -10,13 +10,20 @@ from typing import Any
 
 import pytest
 
-from crdt.typed.converter import forget_converters
-from crdt.typed.custom import REGISTERED
 from gossamer import Agent, TaskContext, register_type
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, schema_of
-from mesh.extensions.blobs.blobs import BlobRef
-from mesh.extensions.tasks.journal.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
-from sim import World
+from gossamer.crdt.typed.converter import forget_converters
+from gossamer.crdt.typed.custom import REGISTERED
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, schema_of
+from gossamer.mesh.extensions.blobs.blobs import BlobRef
+from gossamer.mesh.extensions.tasks.journal.values import (
+    ValueUnfit,
+    answer_schema,
+    check_answer,
+    decode,
+    encode,
+    fingerprint,
+)
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import start
 
 

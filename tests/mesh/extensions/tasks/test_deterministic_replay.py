@@ -14,8 +14,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from mesh import Agent, Node, TaskCanceled, TaskContext, TaskFailed
-from sim import World
+from gossamer import Agent, Node, TaskCanceled, TaskContext, TaskFailed
+from gossamer.sim import World
 
 
 class OneNode:

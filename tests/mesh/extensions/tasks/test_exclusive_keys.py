@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from mesh import NoQuorum
-from mesh.extensions.consensus.base.backend import Range
-from mesh.extensions.consensus.coordination import CoordinationExtension
-from mesh.extensions.records.records import Records
-from mesh.extensions.tasks.journal.wire import id_of
-from mesh.extensions.tasks.store import key_registry
-from sim import SimNode, World
+from gossamer import NoQuorum
+from gossamer.mesh.extensions.consensus.base.backend import Range
+from gossamer.mesh.extensions.consensus.coordination import CoordinationExtension
+from gossamer.mesh.extensions.records.records import Records
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.extensions.tasks.store import key_registry
+from gossamer.sim import SimNode, World
 from tests import inside
 from tests.mesh.extensions.tasks.support import Shop, result_of, start, submit, waiting_order
 

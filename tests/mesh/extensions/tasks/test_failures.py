@@ -30,9 +30,16 @@ from hypothesis import strategies as st
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from mesh import Fatal, NodeId, RequestTimeout, TaskFailed, Uncertain
-from mesh.base.error_texts import leaves
-from mesh.extensions.tasks.journal.failures import FAILURE_BYTES_MAX, TEXT_CHARS_MAX, Failure, chain, describe, rebuild
+from gossamer import Fatal, NodeId, RequestTimeout, TaskFailed, Uncertain
+from gossamer.mesh.base.error_texts import leaves
+from gossamer.mesh.extensions.tasks.journal.failures import (
+    FAILURE_BYTES_MAX,
+    TEXT_CHARS_MAX,
+    Failure,
+    chain,
+    describe,
+    rebuild,
+)
 
 
 class Declined(Fatal):

@@ -16,10 +16,10 @@ import pytest
 from pydantic import Field, Json, SecretStr
 from typing_extensions import TypedDict
 
-from mesh import TaskContext, UnfitValue
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
-from mesh.extensions.tasks.journal import values
-from sim import World
+from gossamer import TaskContext, UnfitValue
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
+from gossamer.mesh.extensions.tasks.journal import values
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 
 numbers = count(1)

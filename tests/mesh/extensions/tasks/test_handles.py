@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from mesh import Agent, NotAsked, TaskContext
-from sim import World
+from gossamer import Agent, NotAsked, TaskContext
+from gossamer.sim import World
 from tests import inside
 from tests.mesh.extensions.tasks.support import Shop, events_of, owner_of, start, submit
 

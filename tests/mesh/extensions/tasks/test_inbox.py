@@ -6,9 +6,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import Raw
 
-from mesh.extensions.tasks.journal.entries import Received, Signaled
-from mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX, Inbox, Signal
-from mesh.extensions.tasks.journal.large_values import Large, reference
+from gossamer.mesh.extensions.tasks.journal.entries import Received, Signaled
+from gossamer.mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX, Inbox, Signal
+from gossamer.mesh.extensions.tasks.journal.large_values import Large, reference
 
 actions = st.sampled_from(["send", "send large", "receive", "drop", "put back"])
 

@@ -8,12 +8,12 @@ from random import Random
 import pytest
 from msgspec import Raw
 
-from mesh.extensions.tasks.journal import entries as e
-from mesh.extensions.tasks.journal.entries import NOTHING
-from mesh.extensions.tasks.journal.failures import Failure
-from mesh.extensions.tasks.journal.operation_names import TIMER
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal import entries as e
+from gossamer.mesh.extensions.tasks.journal.entries import NOTHING
+from gossamer.mesh.extensions.tasks.journal.failures import Failure
+from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status
 
 pytestmark = pytest.mark.pure
 

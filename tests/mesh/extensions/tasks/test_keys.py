@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from mesh import KeyTaken, NoQuorum
-from mesh.extensions.tasks.journal.wire import id_of
-from sim import World
+from gossamer import KeyTaken, NoQuorum
+from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.sim import World
 from tests import inside
 from tests.mesh.extensions.tasks.support import Shop, events_named, result_of, start, submit
 

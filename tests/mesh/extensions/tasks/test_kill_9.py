@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh import Node, TaskEvent
+from gossamer import Node, TaskEvent
 from tests.lan.lan import bound, free_ports
 from tests.mesh.extensions.tasks.killed_worker import SECRET, STEP_S, STEPS
 

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from mesh import Agent, TaskContext
-from sim import World
+from gossamer import Agent, TaskContext
+from gossamer.sim import World
 
 KILLS = 12  # a hundred take minutes
 

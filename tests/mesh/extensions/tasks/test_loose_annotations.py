@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer import NotAsked, TaskContext, TaskFailed
+from gossamer.mesh.extensions.tasks.api import handle
+from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
+from gossamer.mesh.extensions.tasks.journal import entries, values
 from gossamer.sim import World
-from mesh.extensions.tasks.api import handle
-from mesh.extensions.tasks.execution.attempt import RunningAttempt
-from mesh.extensions.tasks.journal import entries, values
 from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 from tests.mesh.extensions.tasks.test_faithful_values import Cat, Cents, Dog, Excluded, Keys, Order
 

@@ -12,11 +12,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.extensions.agents.cli.arguments import Input
-from mesh.extensions.agents.cli.schemas import Expected
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, plain, schema_of
-from mesh.extensions.tasks.journal.failures import describe, rebuild
-from mesh.extensions.tasks.journal.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
+from gossamer.mesh.extensions.agents.cli.arguments import Input
+from gossamer.mesh.extensions.agents.cli.schemas import Expected
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, plain, schema_of
+from gossamer.mesh.extensions.tasks.journal.failures import describe, rebuild
+from gossamer.mesh.extensions.tasks.journal.values import (
+    ValueUnfit,
+    answer_schema,
+    check_answer,
+    decode,
+    encode,
+    fingerprint,
+)
 
 pydantic = pytest.importorskip("pydantic", minversion="2.11")
 BaseModel, Field = pydantic.BaseModel, pydantic.Field

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from examples import nightly
-from sim import World
+from gossamer.sim import World
 
 
 def test_it_is_paused_and_goes_on_elsewhere(world: World) -> None:

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import pytest
 
 from gossamer import Agent, MeshError, TaskContext, TaskFailed
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import keepers_of, owner_of, result_of, start, submit
 
 WAIT_S = 20.0
@@ -160,8 +160,8 @@ def test_the_cost_of_a_restart(count: int) -> None:
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 60))])
 def test_answers_and_faults_amid_changes_in_bulk_pay_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
-    monkeypatch.setattr("mesh.extensions.records.keeper.BULK_MIN", 1)
-    monkeypatch.setattr("mesh.extensions.records.departure.AWAITED_MAX", rng.choice([0, 0, 100]))
+    monkeypatch.setattr("gossamer.mesh.extensions.records.keeper.BULK_MIN", 1)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.departure.AWAITED_MAX", rng.choice([0, 0, 100]))
     with World(seed) as world:
         nodes = start(world, 3, waiter := Waiter())
         ids = [task.id for task in submit_many(world, nodes[0], 16)]
@@ -210,8 +210,8 @@ def test_answers_and_faults_amid_changes_in_bulk_pay_once(seed: int, monkeypatch
 
 @pytest.mark.parametrize("gap_s", [0.0, 0.001, 0.03])
 def test_two_keepers_with_many_records_do_not_both_leave_early(world: World, monkeypatch, gap_s: float) -> None:
-    monkeypatch.setattr("mesh.extensions.records.keeper.BULK_MIN", 1)
-    monkeypatch.setattr("mesh.extensions.records.departure.AWAITED_MAX", 0)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.keeper.BULK_MIN", 1)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.departure.AWAITED_MAX", 0)
     last, *leaving = start(world, 3, Waiter())
     tasks = submit_many(world, last, 10)
     stops = []

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from mesh import Agent, NoQuorum, TaskContext
-from sim import World
+from gossamer import Agent, NoQuorum, TaskContext
+from gossamer.sim import World
 
 
 @pytest.mark.parametrize("seed", [0, 38, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 20))])

@@ -13,10 +13,10 @@ from random import Random
 import pytest
 
 from gossamer import Agent, MeshError, Message, RetryAfter, TaskContext, Uncertain
+from gossamer.mesh.base.rate_limits import RateLimits
+from gossamer.mesh.extensions.tasks.execution.step import Step
+from gossamer.mesh.extensions.tasks.scheduling.slots import Slots
 from gossamer.sim import World
-from mesh.base.rate_limits import RateLimits
-from mesh.extensions.tasks.execution.step import Step
-from mesh.extensions.tasks.scheduling.slots import Slots
 
 WINDOW_S = 5
 LIMIT = 2  # requests to one endpoint in each window

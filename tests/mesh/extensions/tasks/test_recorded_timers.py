@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossamer import Agent, Node, TaskContext
-from mesh.extensions.tasks.execution.pace import Pace
-from sim import World
+from gossamer.mesh.extensions.tasks.execution.pace import Pace
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.test_asyncio_timers import is_in_time, nested
 from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode, work
 

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from mesh import Agent, TaskContext, TaskFailed, Uncertain
-from sim import World
+from gossamer import Agent, TaskContext, TaskFailed, Uncertain
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import (
     Press,
     Shop,

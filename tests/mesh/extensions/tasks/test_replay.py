@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Fatal, TaskContext, TaskFailed
-from sim import World
+from gossamer import Agent, Fatal, TaskContext, TaskFailed
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import events_of, owner_of, result_of, start, submit
 
 RAN: Counter[str] = Counter()

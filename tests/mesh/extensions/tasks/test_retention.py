@@ -9,11 +9,11 @@ from itertools import product
 
 import pytest
 
-from mesh import Agent, Fatal, Node, NodeConfig, StateConfig, TaskContext, TaskFailed, TaskOver, UnknownTask
-from mesh.extensions.records import listing, sealed
-from mesh.extensions.records.client import Client
-from mesh.extensions.records.wire import Offer
-from sim import SimNode, World
+from gossamer import Agent, Fatal, Node, NodeConfig, StateConfig, TaskContext, TaskFailed, TaskOver, UnknownTask
+from gossamer.mesh.extensions.records import listing, sealed
+from gossamer.mesh.extensions.records.client import Client
+from gossamer.mesh.extensions.records.wire import Offer
+from gossamer.sim import SimNode, World
 from tests import inside
 from tests.mesh.extensions.tasks.support import events_named
 
@@ -23,7 +23,7 @@ DAY = 86_400.0
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("index", "listing", "sealed"):
-        monkeypatch.setattr(f"mesh.extensions.records.{module}.PAGE", 8)
+        monkeypatch.setattr(f"gossamer.mesh.extensions.records.{module}.PAGE", 8)
 
 
 def spawn(world: World, count: int, **limits: int) -> list[SimNode]:
@@ -95,7 +95,7 @@ def test_at_the_limit_those_that_ended_first_are_removed_and_reported(world: Wor
 
 
 def test_the_warning_of_early_removal_is_repeated_once_in_a_while(world: World, caplog, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.records.retention.WARN_EVERY_S", 200.0)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.retention.WARN_EVERY_S", 200.0)
     (a,), warnings = spawn(world, 1, finished_tasks_bytes_max=1), []
     for _ in range(4):
         run(world, a, 1)

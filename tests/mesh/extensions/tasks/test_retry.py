@@ -8,10 +8,10 @@ from contextlib import suppress
 
 import pytest
 
-from mesh import Agent, Fatal, NoQuorum, NotUncertain, TaskCanceled, TaskContext, TaskFailed, TaskOver, UnknownTask
-from mesh.extensions.tasks.control import task_fields
-from mesh.extensions.tasks.journal.interface import GATHER_S
-from sim import World
+from gossamer import Agent, Fatal, NoQuorum, NotUncertain, TaskCanceled, TaskContext, TaskFailed, TaskOver, UnknownTask
+from gossamer.mesh.extensions.tasks.control import task_fields
+from gossamer.mesh.extensions.tasks.journal.interface import GATHER_S
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import Shop, owner_of, result_of, start, submit
 
 DAY = 86_400.0

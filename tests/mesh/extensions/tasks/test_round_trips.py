@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from gossamer import Agent, TaskContext
-from mesh.core.extension import Context
-from sim import World
+from gossamer.mesh.core.extension import Context
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import SECRET, Shop, result_of, start, submit
 
 TASKS = 30
@@ -85,7 +85,7 @@ def test_submitters_that_race_for_a_key_get_one_task(seed: int) -> None:
 
 
 def test_a_key_that_only_one_of_the_keepers_knows_runs_nothing_again(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.records.sealed.CHECK_EVERY_S", 1000.0)
+    monkeypatch.setattr("gossamer.mesh.extensions.records.sealed.CHECK_EVERY_S", 1000.0)
     (first,) = start(world, 1, shop := Shop())
     keys = "abcdefghijkl"
     for key in keys:

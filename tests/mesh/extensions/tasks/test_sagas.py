@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from gossamer import Agent, Fatal, MeshError, TaskContext
+from gossamer.mesh.extensions.tasks.journal.undo_records import UndoRecords
 from gossamer.sim import World
-from mesh.extensions.tasks.journal.undo_records import UndoRecords
 
 ORDERS = 4
 FAULTS = ("kill", "crash", "stop", "partition", "freeze", "deploy", "power cut")

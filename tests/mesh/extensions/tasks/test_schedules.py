@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh import Agent, Node, TaskContext
-from sim import World
+from gossamer import Agent, Node, TaskContext
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import SECRET, start
 
 DAY = 86_400.0

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Fatal, NodeConfig, StateConfig, TaskContext, TaskFailed, UnknownTask
+from gossamer.mesh.extensions.tasks.journal import submission
 from gossamer.sim import World
-from mesh.extensions.tasks.journal import submission
 from tests.mesh.extensions.tasks.support import events_of, start
 
 

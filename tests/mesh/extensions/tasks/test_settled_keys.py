@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, MeshError, Node, NodeConfig, StateConfig, TaskContext
-from mesh.extensions.records.keeper import CopyRepair, Keeper
-from mesh.extensions.records.wire import Find
-from sim import SimNode, World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.mesh.extensions.records.keeper import CopyRepair, Keeper
+from gossamer.mesh.extensions.records.wire import Find
+from gossamer.sim import SimNode, World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import SECRET, Shop, events_named, start, submit
 
 

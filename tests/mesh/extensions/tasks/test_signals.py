@@ -181,7 +181,7 @@ def test_a_retry_from_a_step_receives_the_later_signals_again(world: World) -> N
 
 
 def test_a_full_inbox_refuses_callers_and_holds_a_parent_back(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.journal.inbox.QUEUED_MAX", 2)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.journal.inbox.QUEUED_MAX", 2)
 
     async def kid(ctx: TaskContext) -> list[int]:
         await ctx.sleep(20)
@@ -202,7 +202,7 @@ def test_a_full_inbox_refuses_callers_and_holds_a_parent_back(world: World, monk
 
 
 def test_a_client_sends_signals(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.journal.inbox.QUEUED_MAX", 1)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.journal.inbox.QUEUED_MAX", 1)
     program = Program(world, ship, delay=10)
     addresses = program.node.node.addresses
     (client,) = world.spawn(1, program=lambda name, env, data: Client(addresses, secret=SECRET, name=name, env=env))

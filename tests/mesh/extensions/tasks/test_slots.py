@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from mesh import Agent, TaskContext
-from sim import World
+from gossamer import Agent, TaskContext
+from gossamer.sim import World
 
 LENGTHS = [1.0, 1.1, 1.2] * 3
 

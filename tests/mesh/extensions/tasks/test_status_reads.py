@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh import Agent, Fatal, TaskContext
-from sim import World
+from gossamer import Agent, Fatal, TaskContext
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import Shop, result_of, start, submit, waiting_order
 
 

@@ -6,8 +6,8 @@ from math import inf
 import pytest
 
 from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY
 from gossamer.sim import World
-from mesh.extensions.agents.waiting import CURRENT_TRY
 
 
 def test_a_step_knows_its_deadline_and_that_of_the_steps_around_it():

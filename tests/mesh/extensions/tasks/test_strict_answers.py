@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Client, Node, NotAsked, TaskContext, TaskHandle
+from gossamer.mesh.cli.input.own_client import answer_through
 from gossamer.sim import World
-from mesh.cli.input.own_client import answer_through
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
@@ -124,8 +124,8 @@ async def test_a_remote_agent_is_answered_strictly(node: Node) -> None:
 @pytest.mark.slow
 async def test_the_a2a_gateway_answers_strictly(node: Node) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from mesh.extensions.a2a.backend import A2ABackend
-    from mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.extensions.a2a.backend import A2ABackend
+    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
 
     backend = A2ABackend()
     async with A2AGateway(node) as gateway:
@@ -138,7 +138,7 @@ async def test_the_a2a_gateway_answers_strictly(node: Node) -> None:
 @pytest.mark.slow
 async def test_the_mcp_gateway_answers_strictly(node: Node) -> None:
     mcp = pytest.importorskip("mcp", reason="needs gossamer[mcp]")
-    from mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.extensions.mcp.server import MCPGateway
     from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, text
 
     async with MCPGateway(node) as gateway, mcp.Client(gateway.url) as client:

@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from gossamer import Agent, TaskFailed, TasksFull
+from gossamer.mesh.extensions.tasks.extension import TasksExtension
+from gossamer.mesh.extensions.tasks.journal.submission import Submission, prepare
 from gossamer.sim import World
-from mesh.extensions.tasks.extension import TasksExtension
-from mesh.extensions.tasks.journal.submission import Submission, prepare
 from tests.mesh.extensions.tasks.support import keepers_of, result_of, start
 
 
@@ -63,7 +63,7 @@ def test_a_wrong_clock_of_the_submitter_moves_no_time_of_a_task(world: World, sk
 
 
 def test_too_many_delayed_tasks_are_refused_until_some_are_canceled(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.scheduling.pending_count.DELAYED_MAX", 3)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.scheduling.pending_count.DELAYED_MAX", 3)
     (node,) = start(world, 1, Starts(world))
 
     def submit(**options: Any) -> Any:

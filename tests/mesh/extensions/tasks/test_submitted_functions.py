@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from mesh import Agent, TaskContext, UnfitValue
-from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
-from sim import World
+from gossamer import Agent, TaskContext, UnfitValue
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import result_of, start, submit
 from tests.mesh.extensions.tasks.test_faithful_values import Cat
 

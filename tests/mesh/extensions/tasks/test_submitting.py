@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from mesh import Agent, KeyTaken, TaskContext, TaskFailed, TasksFull
-from sim import World
+from gossamer import Agent, KeyTaken, TaskContext, TaskFailed, TasksFull
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import add, owner_of
 
 
@@ -85,7 +85,7 @@ def test_a_schedule_on_three_nodes_runs_once(world: World, mesh) -> None:
 
 
 def test_too_many_waiting_tasks_are_refused(world: World, mesh, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.scheduling.pending_count.PENDING_MAX", 20)
+    monkeypatch.setattr("gossamer.mesh.extensions.tasks.scheduling.pending_count.PENDING_MAX", 20)
 
     async def fill() -> int:
         for number in range(100):

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from sim import World
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim import World
+from gossamer.sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.extensions.tasks.test_settled_keys import Site
 
 

@@ -9,8 +9,8 @@ from functools import wraps
 
 import pytest
 
-from mesh import Agent, Node, TaskContext, TaskFailed
-from mesh.extensions.agents.wire import DRAIN
+from gossamer import Agent, Node, TaskContext, TaskFailed
+from gossamer.mesh.extensions.agents.wire import DRAIN
 
 NEVER_S = 60.0  # only what hangs takes this long
 

@@ -8,8 +8,7 @@ from contextlib import suppress
 import pytest
 
 from gossamer import Agent, TaskContext
-from gossamer.sim import World
-from mesh.extensions.tasks.journal.entries import (
+from gossamer.mesh.extensions.tasks.journal.entries import (
     NOTHING,
     Command,
     Ended,
@@ -21,8 +20,9 @@ from mesh.extensions.tasks.journal.entries import (
     StepCompleted,
     Submitted,
 )
-from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import owner_of, result_of, start, submit
 
 

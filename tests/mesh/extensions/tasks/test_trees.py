@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from gossamer import AlreadyAnswered, Fatal, NotAsked, TaskContext
+from gossamer.mesh.extensions.tasks.api.handle import cancel_for_parent
 from gossamer.sim import World
-from mesh.extensions.tasks.api.handle import cancel_for_parent
 from tests.mesh.extensions.tasks.support import events_of, result_of, start, submit
 from tests.mesh.extensions.tasks.test_retry import replies
 from tests.mesh.extensions.tasks.test_second_runs import Program
@@ -118,7 +118,7 @@ def test_a_child_whose_cancel_was_recorded_as_final_does_not_pay_again(
 ) -> None:
     """0.3 recorded each cancel so, and 0.4 did beside a member of 0.3."""
     monkeypatch.setattr(
-        "mesh.extensions.tasks.execution.children.cancel_for_parent",
+        "gossamer.mesh.extensions.tasks.execution.children.cancel_for_parent",
         lambda task, by, is_resumable: cancel_for_parent(task, by, is_resumable=False),
     )
     failed_parent(world, "once", "step", effects := []).fails("recorded as final")

@@ -11,10 +11,10 @@ import anyio
 import pytest
 
 from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.agents.fingerprints import code_fingerprint
+from gossamer.mesh.extensions.tasks.cli.task_check import check_task
+from gossamer.mesh.extensions.tasks.journal.call_records import CallRecords
 from gossamer.sim import World, survives
-from mesh.extensions.agents.fingerprints import code_fingerprint
-from mesh.extensions.tasks.cli.task_check import check_task
-from mesh.extensions.tasks.journal.call_records import CallRecords
 from tests.mesh.extensions.tasks.test_checked_replay import Shop
 from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode, work
 

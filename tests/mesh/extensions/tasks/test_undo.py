@@ -8,8 +8,8 @@ from itertools import count
 import pytest
 
 from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UnknownTask
+from gossamer.mesh.extensions.tasks.cli.task_check import check_task
 from gossamer.sim import World, survives
-from mesh.extensions.tasks.cli.task_check import check_task
 from tests.mesh import test_older_members
 from tests.test_docs import Reader, blocks
 

@@ -38,9 +38,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Meta
 
-from crdt.typed.packing import DEPTH_MAX
-from mesh.extensions.agents.parameters import plain, schema_of
-from mesh.extensions.tasks.journal.values import (
+from gossamer.crdt.typed.packing import DEPTH_MAX
+from gossamer.mesh.extensions.agents.parameters import plain, schema_of
+from gossamer.mesh.extensions.tasks.journal.values import (
     ValueUnfit,
     answer_schema,
     check_answer,

@@ -18,9 +18,9 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Client, ControlSocket, Fatal, Node, Reply, TaskContext
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.extensions.tasks.control import TaskWatch
 from gossamer.sim import World
-from mesh.cli.__main__ import run
-from mesh.extensions.tasks.control import TaskWatch
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.tasks.support import events_of, owner_of, start
 from tests.mesh.test_client import connect

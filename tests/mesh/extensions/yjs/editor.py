@@ -17,9 +17,9 @@ from pycrdt import (
     write_message,
 )
 
+from gossamer.sim import SimNode, World
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.yjs import Permit, Rooms
-from sim import SimNode, World
-from sim.convergence import everybody_sees_everybody
 
 
 def text_of(doc: Doc) -> Text:

@@ -12,10 +12,10 @@ import pytest
 from pycrdt import Doc, Map, create_update_message
 
 from gossamer import AccessDenied, Closed, NodeConfig, SpaceReadOnly, StateConfig, TryAgain, UsageError
+from gossamer.mesh.extensions.yjs import update_log
+from gossamer.sim import SimNode, World
+from gossamer.sim.convergence import converged, everybody_sees_everybody
 from gossamer.yjs import RoomLimits, Rooms, text_offset
-from mesh.extensions.yjs import update_log
-from sim import SimNode, World
-from sim.convergence import converged, everybody_sees_everybody
 from tests.mesh.extensions.yjs.editor import Editor, serving, splice, text_of
 
 
@@ -558,7 +558,7 @@ def test_a_refused_edit_of_the_program_reaches_neither_the_room_nor_its_clients(
 
 
 def test_the_edits_that_wait_for_a_failing_disk_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.yjs.room.UNSAVED_EDITS_MAX", 2)
+    monkeypatch.setattr("gossamer.mesh.extensions.yjs.room.UNSAVED_EDITS_MAX", 2)
 
     async def type_letter() -> None:
         text_of(await rooms.open("note")).insert(0, "a")

@@ -18,10 +18,10 @@ from aiohttp.test_utils import TestServer
 from pycrdt import Doc, create_sync_message, create_update_message, handle_sync_message
 
 from gossamer import Node
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.yjs.cli import server as yjs_server
+from gossamer.mesh.extensions.yjs.cli.rooms import YjsOptions, prepare_rooms
 from gossamer.yjs import Permit, RoomLimits, RoomRequest, Rooms
-from mesh.control.errors import ControlError
-from mesh.extensions.yjs.cli import server as yjs_server
-from mesh.extensions.yjs.cli.rooms import YjsOptions, prepare_rooms
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.audit.test_callers import Hall
 from tests.mesh.extensions.gateway.certificates import Authority
@@ -206,7 +206,7 @@ async def test_a_room_has_one_name_behind_any_proxy(root: str, prefix: str) -> N
 
 @pytest.mark.parametrize("size", [2_000, 8_000_000])
 async def test_an_edit_that_cannot_fit_is_refused_unread_and_for_good(size: int, monkeypatch, caplog) -> None:
-    monkeypatch.setattr("mesh.extensions.yjs.room.Outline", None)
+    monkeypatch.setattr("gossamer.mesh.extensions.yjs.room.Outline", None)
     async with (
         Node(listen="127.0.0.1:0", discovery=False) as node,
         Rooms(node, authorize=lambda *_: Permit(), limits=RoomLimits(room_bytes_max=1000)) as rooms,

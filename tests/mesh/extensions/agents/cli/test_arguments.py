@@ -13,13 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.cli.output.values import ValueUnreadable
-from mesh.control.errors import Misused
-from mesh.extensions.agents.cli.arguments import Document, Input, Pair
-from mesh.extensions.agents.cli.files import FILE_BYTES_MAX, read_input
-from mesh.extensions.agents.cli.schemas import Expected
-from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.tasks.journal.values import answer_schema
+from gossamer.mesh.cli.output.values import ValueUnreadable
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.agents.cli.arguments import Document, Input, Pair
+from gossamer.mesh.extensions.agents.cli.files import FILE_BYTES_MAX, read_input
+from gossamer.mesh.extensions.agents.cli.schemas import Expected
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.tasks.journal.values import answer_schema
 
 
 @dataclass

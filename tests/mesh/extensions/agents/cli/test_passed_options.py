@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.cli.commands.nodes import up
-from mesh.extensions.agents.cli.commands import _as_typed
+from gossamer.mesh.cli.commands.nodes import up
+from gossamer.mesh.extensions.agents.cli.commands import _as_typed
 
 
 @pytest.mark.parametrize("flag", ["--audit", "--no-audit", "--no-discovery"])

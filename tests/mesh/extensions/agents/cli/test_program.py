@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from mesh.control.errors import ControlError
-from mesh.extensions.agents.cli.program import agents_in
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.agents.cli.program import agents_in
 
 AGENT = """
 from queue import SimpleQueue
 from beside import NAME
-from mesh import Agent
+from gossamer import Agent
 agent = Agent(NAME)
 """
 
@@ -56,7 +56,7 @@ def test_a_module_of_a_package_is_loaded_once(project, package: str, has_init: b
     (project / package / "ovens").mkdir(parents=True)
     files = {
         "settings.py": "NAME = 'baker'",
-        "ovens/worker.py": "from mesh import Agent\nfrom ..settings import NAME\nagent = Agent(NAME)",
+        "ovens/worker.py": "from gossamer import Agent\nfrom ..settings import NAME\nagent = Agent(NAME)",
         **({"__init__.py": "", "ovens/__init__.py": ""} if has_init else {}),
     }
     for name, text in files.items():
@@ -88,7 +88,7 @@ def test_a_file_may_be_in_an_import_cycle_like_a_script(project, cycle: str) -> 
 
 PICKLING = """
 import pickle
-from mesh import Agent
+from gossamer import Agent
 class Order: ...
 assert pickle.loads(b"cagent_bakery_app\\nOrder\\n.") is Order
 agent = Agent("baker")
@@ -103,6 +103,6 @@ def test_pickles_of_release_0_2_find_their_classes(project, file: str) -> None:
 
 
 def test_the_former_name_of_a_file_hides_no_module(project) -> None:
-    (project / "agent_bakery.py").write_text("from mesh import Agent\nagent = Agent('baker')")
+    (project / "agent_bakery.py").write_text("from gossamer import Agent\nagent = Agent('baker')")
     (project / "bakery.py").write_text("from agent_bakery import agent")
     assert [agent.name for agent in agents_in(Path("bakery.py"))] == ["baker"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.extensions.agents.cli import reload
+from gossamer.mesh.extensions.agents.cli import reload
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
 PROGRAM = """

@@ -4,9 +4,9 @@ from collections import Counter
 from typing import Any, NamedTuple
 
 from gossamer import Agent, Node, TaskContext
-from mesh.core.diagnosis import diagnose
-from mesh.state.disk.restore_mark import write_mark
-from sim.world import DATA
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.state.disk.restore_mark import write_mark
+from gossamer.sim.world import DATA
 
 
 class Backup(NamedTuple):

@@ -3,8 +3,8 @@
 import pytest
 
 from gossamer import ConsensusRefused, MemoryRegistry, NoQuorum, QuotaExceeded
-from mesh.extensions.records.extension import RecordsExtension
-from sim import World
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.sim import World
 from tests.mesh.extensions.backup.restored.shop import Shop, back_up, waits
 
 

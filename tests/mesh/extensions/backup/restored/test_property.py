@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from gossamer import QuotaExceeded, TaskOver
-from sim import World
+from gossamer.sim import World
 from tests.mesh.extensions.backup.restored.shop import Shop, back_up, waits
 
 UNITS = 30  # of each member

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from mesh import Agent
+from gossamer import Agent
 
 agent = Agent("orders")
 ledger = os.open(os.environ["LEDGER"], os.O_WRONLY | os.O_APPEND)

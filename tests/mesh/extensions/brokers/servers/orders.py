@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from mesh import Agent, TaskContext
+from gossamer import Agent, TaskContext
 
 agent = Agent("orders")
 ledger = os.open(os.environ["LEDGER"], os.O_WRONLY | os.O_APPEND)

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from bench.plain_clients import PlainClient, PlainKafka, PlainRabbit, PlainRedis
-from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import Broker, Record
-from mesh.extensions.brokers.ends import DRIVERS
-from mesh.extensions.brokers.memory import MemoryBroker
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.brokers.broker import Broker, Record
+from gossamer.mesh.extensions.brokers.ends import DRIVERS
+from gossamer.mesh.extensions.brokers.memory import MemoryBroker
 from tests.lan.lan import NEVER_S
 
 WINDOW = 1000

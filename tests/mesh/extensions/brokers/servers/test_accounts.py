@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node
+from gossamer import Agent, Node
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.brokers.servers.support import CLIENTS, Place, kinds, open_place, take, until
 from tests.services import Kafka, RabbitMQ, Redis

@@ -15,7 +15,7 @@ import pytest
 
 from bench.plain_clients import GROUP, PlainKafka
 from gossamer import AdapterError, Agent, HandlerFailed, MeshError, Node
-from mesh.extensions.brokers.broker import Record, RecordsRefused
+from gossamer.mesh.extensions.brokers.broker import Record, RecordsRefused
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.brokers.servers.support import bodies, driver, numbered, take, until
 from tests.mesh.extensions.brokers.servers.test_accounts import joining, new_node
@@ -95,7 +95,7 @@ async def test_what_the_broker_forbids_is_named_with_its_remedy(broker: ApacheKa
 async def test_only_a_sender_lets_the_broker_create_a_topic(
     broker: ApacheKafka, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.brokers.kafka.CREATION_S", [0.1] * 1000)  # for a machine of any speed
+    monkeypatch.setattr("gossamer.mesh.extensions.brokers.kafka.CREATION_S", [0.1] * 1000)  # for a machine of any speed
     with pytest.raises(AdapterError, match="'absent' cannot be used"):
         await receive(url_of(broker, "absent"))
     async with driver(url_of(broker, "new")) as sender:

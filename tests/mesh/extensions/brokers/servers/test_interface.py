@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mesh.extensions.brokers.broker import Record, RecordsRefused
+from gossamer.mesh.extensions.brokers.broker import Record, RecordsRefused
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.brokers.servers.support import (
     Place,

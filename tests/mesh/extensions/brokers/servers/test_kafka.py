@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node
-from mesh.base.adapter_errors import AdapterError, InvalidUrl
-from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import Record, RecordsRefused
+from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.brokers.broker import Record, RecordsRefused
 from tests.mesh.extensions.brokers.servers.support import Place, bodies, driver, numbered, take, until
 from tests.mesh.extensions.gateway.certificates import Authority
 from tests.services import Kafka, free_port, need_client
@@ -62,7 +62,7 @@ async def test_a_missing_topic_is_named_and_not_created(kafka: Kafka) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("sends", [False, True])
 async def test_a_wrong_advertised_listener_is_named(kafka: Kafka, sends: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    from mesh.extensions.brokers.kafka import PRODUCER
+    from gossamer.mesh.extensions.brokers.kafka import PRODUCER
 
     monkeypatch.setitem(PRODUCER, "message.timeout.ms", 11_000)
     kafka.create_topic("orders")
@@ -82,7 +82,7 @@ async def test_a_tombstone_and_any_header_can_be_read(place: Place) -> None:
 
 async def test_a_full_mesh_stays_in_its_group_and_skips_nothing(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second member can join only while the first one polls."""
-    monkeypatch.setattr("mesh.extensions.brokers.kafka.PAUSE_AFTER_S", 0)
+    monkeypatch.setattr("gossamer.mesh.extensions.brokers.kafka.PAUSE_AFTER_S", 0)
     await place.send(sent := [Record(b"%d" % each, key=b"%d" % each) for each in range(100)])
     async with place.receiver() as full:
         received = await take(full, 10)
@@ -151,7 +151,7 @@ async def test_the_event_loop_never_commits(place: Place, monkeypatch: pytest.Mo
             threads.add(threading.current_thread())
             return super().commit(**options)
 
-    monkeypatch.setattr("mesh.extensions.brokers.kafka.Consumer", Watched)
+    monkeypatch.setattr("gossamer.mesh.extensions.brokers.kafka.Consumer", Watched)
     await place.send(numbered(range(1)))
     async with place.receiver() as receiver:
         await receiver.acknowledge(await take(receiver, 1))
@@ -214,7 +214,7 @@ async def test_tls_checks_both_sides(place: Place, kafka: Kafka, tmp_path: Path)
 
 async def test_a_user_logs_in_with_sasl(kafka: Kafka, monkeypatch: pytest.MonkeyPatch) -> None:
     """The mock has no SASL. So this shows the settings, that the client takes them, and that it then insists."""
-    from mesh.extensions.brokers.kafka import MECHANISMS, security_settings
+    from gossamer.mesh.extensions.brokers.kafka import MECHANISMS, security_settings
 
     if not kafka.is_mock:
         pytest.skip("it needs a broker that has no SASL")

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from mesh.base.adapter_errors import AdapterError, InvalidUrl
-from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import Record, RecordsRefused
-from mesh.extensions.brokers.ends import DRIVERS
-from mesh.extensions.connections.supervisor import Supervisor
+from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
+from gossamer.mesh.base.urls.url import Url
+from gossamer.mesh.extensions.brokers.broker import Record, RecordsRefused
+from gossamer.mesh.extensions.brokers.ends import DRIVERS
+from gossamer.mesh.extensions.connections.supervisor import Supervisor
 from tests.mesh.extensions.brokers.servers.support import Place, bodies, driver, numbered, open_place, take, until
 from tests.services import RabbitMQ, free_port, need_client
 from tests.transport.sockets import Proxy

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from gossamer import AdapterError, Agent, MemoryBroker, Node, Record
+from gossamer.mesh.extensions.brokers.rabbitmq_bookmarks import Cluster
 from gossamer.sim import World
-from mesh.extensions.brokers.rabbitmq_bookmarks import Cluster
 from tests.mesh.extensions.brokers.servers.support import Place, bodies, driver, numbered, take, until
 from tests.mesh.extensions.brokers.test_routes import shop
 from tests.services import RabbitMQ
@@ -167,7 +167,7 @@ async def test_a_queue_with_little_space_gets_a_whole_burst(place: Place) -> Non
 @services
 async def test_a_wrong_virtual_host_and_an_alarm_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with RabbitMQ(flags=["vm_memory_high_watermark.absolute = 1MB"]) as server:
-        monkeypatch.setattr("mesh.extensions.brokers.rabbitmq.SEND_S", 3)
+        monkeypatch.setattr("gossamer.mesh.extensions.brokers.rabbitmq.SEND_S", 3)
         with pytest.raises(AdapterError, match="host 'shop'"):
             await driver(f"amqp://{server.address}/shop?queue=q").__aenter__()
         async with driver(f"amqp://{server.address}?queue=q&create=true") as sender:

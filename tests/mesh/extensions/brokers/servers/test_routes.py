@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from mesh import Agent, Node
+from gossamer import Agent, Node
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.brokers.servers.support import Place, kinds, open_place, take, until
 

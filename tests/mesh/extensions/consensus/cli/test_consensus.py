@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from mesh import Node
-from mesh.cli.__main__ import run
-from mesh.core.diagnosis import diagnose
-from mesh.extensions.consensus.cli.locks import lock
+from gossamer import Node
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.core.diagnosis import diagnose
+from gossamer.mesh.extensions.consensus.cli.locks import lock
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
 SLEEP = ("sh", "-c", "sleep 3600 & echo began $GOSSAMER_TOKEN; wait")  # its child holds the pipe
@@ -76,7 +76,7 @@ def test_the_command_ends_when_its_holder_is_frozen(mesh: Nodes) -> None:
 def test_the_command_has_the_terminal_and_gets_ctrl_c(mesh: Nodes) -> None:
     ours, theirs = pty.openpty()
     script = "trap 'exit 4' INT; read word; sh -c \"echo got $word; exec sleep 3600\""
-    words = [sys.executable, "-m", "mesh.cli", "lock", "c", "--", "sh", "-c", script]
+    words = [sys.executable, "-m", "gossamer.mesh.cli", "lock", "c", "--", "sh", "-c", script]
 
     def log_in() -> None:
         os.login_tty(theirs)
@@ -92,7 +92,7 @@ def test_the_command_has_the_terminal_and_gets_ctrl_c(mesh: Nodes) -> None:
 
 @pytest.mark.slow
 def test_the_command_has_its_own_environment_and_exit_code(mesh: Nodes) -> None:
-    words = [sys.executable, "-m", "mesh.cli", "lock", "d", "sh", "-c", "echo ${LC_CTYPE-none}; exit 7"]
+    words = [sys.executable, "-m", "gossamer.mesh.cli", "lock", "d", "sh", "-c", "echo ${LC_CTYPE-none}; exit 7"]
     done = subprocess.run(
         words, env={key: each for key, each in mesh.home.items() if not key.startswith(("LC_", "LANG"))},
         preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN), capture_output=True, check=False,

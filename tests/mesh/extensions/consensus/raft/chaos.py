@@ -6,9 +6,9 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
 
-from mesh.extensions.consensus.raft.interface import Busy, Ready, Stored
-from mesh.extensions.consensus.raft.wire import PartReceived, TimeoutNow
-from sim.base.verdict import Violated
+from gossamer.mesh.extensions.consensus.raft.interface import Busy, Ready, Stored
+from gossamer.mesh.extensions.consensus.raft.wire import PartReceived, TimeoutNow
+from gossamer.sim.base.verdict import Violated
 from tests.mesh.extensions.consensus.raft.cluster import MS, SETTINGS, Cluster, Server
 
 STEPS = 150  # of 15 ms on average

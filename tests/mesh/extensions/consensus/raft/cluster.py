@@ -9,9 +9,9 @@ from heapq import heappop, heappush
 from itertools import count
 from random import Random
 
-from mesh.extensions.consensus.raft.interface import Ready, Role, Settings, Stored, Write
-from mesh.extensions.consensus.raft.machine import Raft
-from mesh.extensions.consensus.raft.wire import (
+from gossamer.mesh.extensions.consensus.raft.interface import Ready, Role, Settings, Stored, Write
+from gossamer.mesh.extensions.consensus.raft.machine import Raft
+from gossamer.mesh.extensions.consensus.raft.wire import (
     Append,
     Appended,
     Config,
@@ -21,8 +21,8 @@ from mesh.extensions.consensus.raft.wire import (
     SnapshotPart,
     Vote,
 )
-from sim.base.verdict import Violated
-from sim.extensions.consensus.checkers import RaftInvariants, shown
+from gossamer.sim.base.verdict import Violated
+from gossamer.sim.extensions.consensus.checkers import RaftInvariants, shown
 
 MS = 1_000_000
 SETTINGS = Settings(  # one entry in a message, and a snapshot in three parts

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from typing import NamedTuple
 from unittest import mock
 
-from mesh.extensions.consensus.raft.interface import Diverged
-from mesh.extensions.consensus.raft.log import Log
-from mesh.extensions.consensus.raft.machine import Raft
-from mesh.extensions.consensus.raft.progress import Progress
+from gossamer.mesh.extensions.consensus.raft.interface import Diverged
+from gossamer.mesh.extensions.consensus.raft.log import Log
+from gossamer.mesh.extensions.consensus.raft.machine import Raft
+from gossamer.mesh.extensions.consensus.raft.progress import Progress
 from tests.mesh.extensions.consensus.raft.chaos import Chaos
 from tests.mesh.extensions.consensus.raft.scripts import SCRIPTS
 

@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from mesh.extensions.consensus.raft.interface import Busy, NotLeader, Role
-from mesh.extensions.consensus.raft.wire import (
+from gossamer.mesh.extensions.consensus.raft.interface import Busy, NotLeader, Role
+from gossamer.mesh.extensions.consensus.raft.wire import (
     Append,
     Appended,
     Message,

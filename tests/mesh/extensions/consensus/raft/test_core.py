@@ -7,8 +7,8 @@ from collections import Counter
 import msgspec
 import pytest
 
-from mesh.extensions.consensus.raft.interface import Busy, Diverged, Settings
-from mesh.extensions.consensus.raft.wire import Append, LogEntry, Message
+from gossamer.mesh.extensions.consensus.raft.interface import Busy, Diverged, Settings
+from gossamer.mesh.extensions.consensus.raft.wire import Append, LogEntry, Message
 from tests.mesh.extensions.consensus.raft.chaos import Chaos
 from tests.mesh.extensions.consensus.raft.mutants import MUTANTS
 from tests.mesh.extensions.consensus.raft.scripts import SCRIPTS, led_by_first

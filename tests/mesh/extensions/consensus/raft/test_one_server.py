@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from mesh.extensions.consensus.raft.interface import Busy, Role, Settings, Stored
-from mesh.extensions.consensus.raft.machine import Raft
-from mesh.extensions.consensus.raft.wire import (
+from gossamer.mesh.extensions.consensus.raft.interface import Busy, Role, Settings, Stored
+from gossamer.mesh.extensions.consensus.raft.machine import Raft
+from gossamer.mesh.extensions.consensus.raft.wire import (
     Append,
     Appended,
     Config,

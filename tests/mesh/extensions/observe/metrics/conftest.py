@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sim import World
-from sim.node import SimNode
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests.mesh.extensions.observe.metrics.sample_agent import kitchen
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from mesh import Agent
+from gossamer import Agent
 
 
 def kitchen() -> Agent:

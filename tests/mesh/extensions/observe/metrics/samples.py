@@ -6,7 +6,7 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from sim.node import SimNode
+from gossamer.sim.node import SimNode
 
 DEPLOY = Path(__file__).parents[5] / "deploy"
 

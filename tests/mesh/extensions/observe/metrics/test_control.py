@@ -11,13 +11,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from mesh import MeshError
-from mesh.control import requests
-from mesh.core.extension import Extension
-from mesh.extensions.observe.metrics.control import ALL_ANSWERS_S
-from mesh.extensions.observe.metrics.extension import AGENTS, HISTORY
-from sim import World
-from sim.node import SimNode
+from gossamer import MeshError
+from gossamer.mesh.control import requests
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.observe.metrics.control import ALL_ANSWERS_S
+from gossamer.mesh.extensions.observe.metrics.extension import AGENTS, HISTORY
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 
 
 def ask(world: World, node: SimNode, do: str, **fields: Any) -> Any:

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Closed, MeshError, Node
-from sim import World
-from sim.node import SimNode
+from gossamer import Agent, Closed, MeshError, Node
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 from tests.test_docs import environment
 

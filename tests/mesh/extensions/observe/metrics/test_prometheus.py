@@ -16,8 +16,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from gossamer import Client, MeshError
-from sim import World
-from sim.node import SimNode
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests.mesh.cli.nodes import Nodes, until
 from tests.mesh.extensions.observe.metrics.samples import DEPLOY, Scrape
 

@@ -12,10 +12,10 @@ import aiohttp
 import pytest
 
 from gossamer import Agent, Client, MeshError, Node, NodeConfig
-from mesh.extensions.observe.metrics.extension import MetricsExtension
-from mesh.messaging.config import MessagingConfig
-from sim import World
-from sim.node import SimNode
+from gossamer.mesh.extensions.observe.metrics.extension import MetricsExtension
+from gossamer.mesh.messaging.config import MessagingConfig
+from gossamer.sim import World
+from gossamer.sim.node import SimNode
 from tests import inside
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 

@@ -12,9 +12,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client import Histogram as TheirHistogram
 from prometheus_client.parser import text_string_to_metric_families
 
-from mesh.core.metrics import EMPTY, OTHER, SERIES_MAX, Count, Histogram, Metrics, Series
-from mesh.extensions.observe.metrics.exposition import prometheus_text
-from mesh.extensions.observe.metrics.history import POINTS_MAX, STEP_S, History, Reading
+from gossamer.mesh.core.metrics import EMPTY, OTHER, SERIES_MAX, Count, Histogram, Metrics, Series
+from gossamer.mesh.extensions.observe.metrics.exposition import prometheus_text
+from gossamer.mesh.extensions.observe.metrics.history import POINTS_MAX, STEP_S, History, Reading
 
 BOUNDS = (0.5, 1, 4)
 ZERO = Reading(*[0.0] * len(Reading.__annotations__))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.extensions.observe.tracing.control import ShowTrace
+from gossamer.mesh.extensions.observe.tracing.control import ShowTrace
 
 
 def ancestry(spans: list[dict[str, Any]]) -> list[str]:

@@ -9,9 +9,9 @@ import pydantic
 import pytest
 
 from gossamer import Agent, BodyInvalid, HandlerFailed
+from gossamer.mesh.extensions.observe.tracing.extension import TracingExtension
+from gossamer.mesh.messaging.content.spans import error_text
 from gossamer.sim import World
-from mesh.extensions.observe.tracing.extension import TracingExtension
-from mesh.messaging.content.spans import error_text
 from tests.mesh.extensions.tasks.support import start
 
 

@@ -28,7 +28,7 @@ from opentelemetry.sdk.trace import TracerProvider, sampling
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from mesh.extensions.observe.tracing import pipeline
+from gossamer.mesh.extensions.observe.tracing import pipeline
 
 ALONE: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
 
@@ -214,7 +214,7 @@ async def test_a_node_runs_without_export(
 def test_a_simulated_node_exports_nothing(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     opened = []
     monkeypatch.setattr(
-        "mesh.extensions.observe.tracing.export.open_export", lambda *given, **named: opened.append(given)
+        "gossamer.mesh.extensions.observe.tracing.export.open_export", lambda *given, **named: opened.append(given)
     )
     world.spawn(1)
     world.run_for(1.0)

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from gossamer import Agent, TaskContext
-from mesh.extensions.gateway.http.request_spans import request_span
+from gossamer.mesh.extensions.gateway.http.request_spans import request_span
 from tests.mesh.extensions.gateway.agents import two_nodes
 from tests.mesh.extensions.observe.tracing.support import ancestry, trace_of
 
@@ -72,7 +72,7 @@ async def test_a2a_over_grpc(node: Any) -> None:
 async def test_mcp(node: Any) -> None:
     mcp = pytest.importorskip("mcp", reason="needs gossamer[mcp]")
     from gossamer.mcp import MCPGateway
-    from mesh.extensions.observe.tracing.control import ListTraces
+    from gossamer.mesh.extensions.observe.tracing.control import ListTraces
 
     async with MCPGateway(node) as gateway:
         for mode, traceparent in zip(("auto", "legacy"), TRACEPARENTS, strict=False):

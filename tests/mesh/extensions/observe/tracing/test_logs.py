@@ -16,8 +16,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, HandlerFailed, TaskContext
+from gossamer.mesh.cli.output.json_logs import TEXT_CHARS_MAX, EcsFormatter, JsonStream
 from gossamer.sim import World
-from mesh.cli.output.json_logs import TEXT_CHARS_MAX, EcsFormatter, JsonStream
 from tests.mesh.extensions.observe.tracing.support import trace_of
 from tests.mesh.extensions.tasks.support import start
 
@@ -130,7 +130,7 @@ def test_lines_name_their_trace_and_task(
     assert (handler["trace.id"], handler["error.type"]) == (trace["trace_id"], "ZeroDivisionError")
     assert handler["span.id"] == trace["spans"][-1]["span_id"]
     assert "trace.id" not in outside
-    monkeypatch.setattr("mesh.messaging.content.spans.CALLS_PER_S", 0)
+    monkeypatch.setattr("gossamer.mesh.messaging.content.spans.CALLS_PER_S", 0)
     node.on("log")(lambda request: logging.getLogger("own").warning(request.trace.id))
     world.run(node.request("n1", "log"))
     unrecorded = checked(caplog.text.splitlines()[-1])
@@ -163,8 +163,8 @@ def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
 
 PROCESS = """
 import logging.handlers, os, queue, sys, threading, click
-from mesh.cli.output.logs import show_logs
-from mesh.cli.output.printer import EventLines
+from gossamer.mesh.cli.output.logs import show_logs
+from gossamer.mesh.cli.output.printer import EventLines
 
 logging.getLogger("early").addHandler(logging.StreamHandler())
 logging.getLogger("library").addHandler(logging.NullHandler())

@@ -13,14 +13,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, CallInfo, Fatal, HandlerFailed, NodeConfig, Request, TaskContext, TaskFailed, Trace
+from gossamer.mesh.base.span_tree import MISSING, OPEN, SpanRecord, joined
+from gossamer.mesh.core.control_request import NotSo
+from gossamer.mesh.extensions.agents.wire import DRAIN
+from gossamer.mesh.extensions.observe.cli.traces import tree_lines
+from gossamer.mesh.extensions.observe.tracing.control import ListTraces
+from gossamer.mesh.extensions.observe.tracing.extension import SPANS
+from gossamer.mesh.messaging.content.span_buffer import CHUNK_SPANS, SpanBuffer
 from gossamer.sim import World
-from mesh.base.span_tree import MISSING, OPEN, SpanRecord, joined
-from mesh.core.control_request import NotSo
-from mesh.extensions.agents.wire import DRAIN
-from mesh.extensions.observe.cli.traces import tree_lines
-from mesh.extensions.observe.tracing.control import ListTraces
-from mesh.extensions.observe.tracing.extension import SPANS
-from mesh.messaging.content.span_buffer import CHUNK_SPANS, SpanBuffer
 from tests.mesh.extensions.observe.tracing.support import ancestry, trace_of
 from tests.mesh.extensions.tasks.support import Shop, owner_of, result_of, start, submit
 
@@ -191,8 +191,8 @@ def test_old_spans_are_dropped_and_failed_ones_stay_longer(world: World) -> None
 def test_a_busy_node_records_some_calls_whole_and_the_others_not_at_all(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.messaging.content.spans.CALLS_PER_S", 3)
-    monkeypatch.setattr("mesh.messaging.content.spans.CALLS_PER_SPAN", 2)
+    monkeypatch.setattr("gossamer.mesh.messaging.content.spans.CALLS_PER_S", 3)
+    monkeypatch.setattr("gossamer.mesh.messaging.content.spans.CALLS_PER_SPAN", 2)
     first, second = nodes_of(world, 2)
     first.on("inner")(lambda request: None)
 

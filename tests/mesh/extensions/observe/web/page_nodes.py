@@ -11,9 +11,9 @@ from typing import Any
 
 import aiohttp
 
-from mesh import Agent, Node
-from mesh.control.server import ControlServer
-from mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer import Agent, Node
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
 from tests.lan.lan import NEVER_S
 
 

@@ -12,10 +12,10 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from mesh.control.errors import ControlError
-from mesh.extensions.agents.cli.crew import members_of, read_crew
-from mesh.extensions.agents.cli.crew_settings import NodeSettings
-from mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.extensions.agents.cli.crew import members_of, read_crew
+from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import LONG, Nodes, read_until, until
 from tests.services import free_port
@@ -62,7 +62,9 @@ def status_of(url: str) -> int:
 async def test_wrong_options_are_refused_before_anything_listens(
     given: dict[str, Any], words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.observe.web.server.serving", lambda *_: pytest.fail("it would listen"))
+    monkeypatch.setattr(
+        "gossamer.mesh.extensions.observe.web.server.serving", lambda *_: pytest.fail("it would listen")
+    )
     with pytest.raises(ControlError) as refused:
         async with open_page(WebOptions.read(dict(given)), Path):
             pass
@@ -78,7 +80,7 @@ async def test_a_port_that_is_in_use_is_named() -> None:
 def test_only_the_first_process_of_a_crew_serves_the_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "a.py").touch()
     (path := tmp_path / "crew.toml").write_text('[agents.a]\nfile = "a.py"\ncount = 2\n')
-    monkeypatch.setattr("mesh.extensions.agents.cli.crew.Member", lambda name, role, command, *_: command)
+    monkeypatch.setattr("gossamer.mesh.extensions.agents.cli.crew.Member", lambda name, role, command, *_: command)
     options = ["--web=127.0.0.1:0", "--web-write", "--no-discovery"]
     first, second = members_of(read_crew(path), path, options, 1, None, NodeSettings("", ["a-1", "a-2"], []), {})
     assert [[each for each in command if each in options] for command in (first, second)] == [options, options[2:]]

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from gossamer import Agent, Fatal, MemoryBroker, TaskContext
-from mesh.extensions.consensus.extension import ConsensusExtension
+from gossamer.mesh.extensions.consensus.extension import ConsensusExtension
 from tests.mesh.extensions.observe.web.browser import Tab
 from tests.mesh.extensions.observe.web.page_nodes import served
 from tests.mesh.extensions.observe.web.test_page import devtools, marked, pytestmark, tab

@@ -13,11 +13,11 @@ from typing import Annotated, Any, Literal
 import pytest
 from msgspec import Meta
 
-from mesh import Agent, Fatal, TaskContext, TaskFailed
-from mesh.cli.__main__ import run
-from mesh.extensions.demo.nodes import Cluster
-from mesh.extensions.demo.web import Playground
-from mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer import Agent, Fatal, TaskContext, TaskFailed
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.extensions.demo.nodes import Cluster
+from gossamer.mesh.extensions.demo.web import Playground
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab, attached, chromium

@@ -13,17 +13,17 @@ from urllib.parse import urlsplit
 import aiohttp
 import pytest
 
-from mesh import Agent, TaskContext
-from mesh.control.async_client import AsyncClient
-from mesh.control.errors import NoNode
-from mesh.control.requests import CORE, requests_in
-from mesh.control.socket_session import REQUEST_BYTES_MAX
-from mesh.core.extension import Extension
-from mesh.extensions.http.access import Access, Unprotected
-from mesh.extensions.http.admission import Limits
-from mesh.extensions.observe.web import api, control
-from mesh.extensions.observe.web.own_node import OwnNode
-from mesh.extensions.observe.web.server import STATIC, serving
+from gossamer import Agent, TaskContext
+from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.errors import NoNode
+from gossamer.mesh.control.requests import CORE, requests_in
+from gossamer.mesh.control.socket_session import REQUEST_BYTES_MAX
+from gossamer.mesh.core.extension import Extension
+from gossamer.mesh.extensions.http.access import Access, Unprotected
+from gossamer.mesh.extensions.http.admission import Limits
+from gossamer.mesh.extensions.observe.web import api, control
+from gossamer.mesh.extensions.observe.web.own_node import OwnNode
+from gossamer.mesh.extensions.observe.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.certificates import Authority
 from tests.mesh.extensions.observe.web.page_nodes import served
@@ -71,7 +71,7 @@ async def test_other_sites_are_refused(tmp_path: Path) -> None:
 
 
 async def test_probes_need_no_host_and_are_not_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.http.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
+    monkeypatch.setattr("gossamer.mesh.extensions.http.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
     async with served(tmp_path) as page:
         assert [(await page.get(each))[0] for each in ("healthz", "", "", "healthz")] == [200, 200, 429, 200]
         probes = (page.get("readyz") for _ in range(2 * api.PROBES_AT_ONCE))

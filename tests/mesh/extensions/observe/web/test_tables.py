@@ -11,10 +11,10 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from mesh.control.server import ControlServer
-from mesh.extensions.observe.cli.page import WebOptions, open_page
-from mesh.extensions.observe.web import table_views
-from mesh.trust.statements import Grant, Privacy
+from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.extensions.observe.web import table_views
+from gossamer.mesh.trust.statements import Grant, Privacy
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.extensions.audit.test_callers import BEARER, TOKEN, Hall
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from mesh.core.extension import Context
-from mesh.extensions.observe.web.control import Readiness, Topology
-from mesh.extensions.observe.web.extension import LINKS, WebExtension
-from mesh.extensions.observe.web.topology import Report, picture
-from sim import World
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.observe.web.control import Readiness, Topology
+from gossamer.mesh.extensions.observe.web.extension import LINKS, WebExtension
+from gossamer.mesh.extensions.observe.web.topology import Report, picture
+from gossamer.sim import World
 
 
 def look(world: World, node: Any) -> tuple[dict[str, str], set[str]]:

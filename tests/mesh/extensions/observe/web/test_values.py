@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.base.excerpts import excerpt
-from mesh.extensions.observe.web.json_values import as_line, as_text, dumps
-from mesh.extensions.observe.web.typed_values import loads
+from gossamer.mesh.base.excerpts import excerpt
+from gossamer.mesh.extensions.observe.web.json_values import as_line, as_text, dumps
+from gossamer.mesh.extensions.observe.web.typed_values import loads
 
 floats = st.floats(allow_nan=False, allow_infinity=False)
 values = st.recursive(

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from gossamer import Agent, TaskContext
+from gossamer.mesh.extensions.tasks.control import TaskList, TaskShow
+from gossamer.mesh.extensions.tasks.page_requests import Questions
 from gossamer.sim import World
-from mesh.extensions.tasks.control import TaskList, TaskShow
-from mesh.extensions.tasks.page_requests import Questions
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 
 

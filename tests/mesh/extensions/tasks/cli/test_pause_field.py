@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.cli.output.printer import Output
-from mesh.extensions.tasks.cli.task_details import print_details
+from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.extensions.tasks.cli.task_details import print_details
 
 
 @pytest.mark.parametrize("is_requested", [False, True])

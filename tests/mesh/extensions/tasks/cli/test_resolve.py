@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from mesh.control.errors import Misused
-from mesh.extensions.agents.cli.arguments import Input
-from mesh.extensions.agents.cli.schemas import Expected
-from mesh.extensions.tasks.cli.commands import read_result
-from mesh.extensions.tasks.journal import values
+from gossamer.mesh.control.errors import Misused
+from gossamer.mesh.extensions.agents.cli.arguments import Input
+from gossamer.mesh.extensions.agents.cli.schemas import Expected
+from gossamer.mesh.extensions.tasks.cli.commands import read_result
+from gossamer.mesh.extensions.tasks.journal import values
 
 
 def read(text: str, returns: Any) -> Any:

@@ -13,13 +13,13 @@ import msgspec
 import pytest
 
 from gossamer import Agent, Fatal, MeshError, TaskContext
-from mesh.cli.__main__ import run
-from mesh.control import connection
-from mesh.control.errors import Refused
-from mesh.extensions.agents.control import Agents, Call, CallStream
-from mesh.extensions.tasks import control
-from mesh.extensions.tasks.cli import top
-from sim import World
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.control import connection
+from gossamer.mesh.control.errors import Refused
+from gossamer.mesh.extensions.agents.control import Agents, Call, CallStream
+from gossamer.mesh.extensions.tasks import control
+from gossamer.mesh.extensions.tasks.cli import top
+from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import start
 
 REQUESTS = Agents | Call | CallStream | control.TaskSubmit | control.TaskList

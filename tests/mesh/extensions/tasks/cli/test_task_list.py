@@ -11,10 +11,10 @@ from typing import Any
 import click
 import pytest
 
-from mesh.cli.__main__ import run
-from mesh.cli.input.times import read_since
-from mesh.extensions.tasks.cli import commands as task_commands
-from mesh.extensions.tasks.cli.task_list import TERMINAL_ROWS, Filters, read_state
+from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.cli.input.times import read_since
+from gossamer.mesh.extensions.tasks.cli import commands as task_commands
+from gossamer.mesh.extensions.tasks.cli.task_list import TERMINAL_ROWS, Filters, read_state
 
 NOW_MS = 1_800_000_000_000
 ROWS = [

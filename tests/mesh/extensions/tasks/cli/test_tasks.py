@@ -7,12 +7,12 @@ import shlex
 
 import pytest
 
-from mesh.control.connection import TASK_WAIT_S
-from mesh.core.extension import JOIN_S
-from mesh.extensions.records.listing import LIST_SILENT_S
-from mesh.extensions.records.records import CREATE_S
-from mesh.extensions.tasks.api.handle import LOADED_BYTES_MAX
-from mesh.extensions.tasks.store.store import COMMAND_S
+from gossamer.mesh.control.connection import TASK_WAIT_S
+from gossamer.mesh.core.extension import JOIN_S
+from gossamer.mesh.extensions.records.listing import LIST_SILENT_S
+from gossamer.mesh.extensions.records.records import CREATE_S
+from gossamer.mesh.extensions.tasks.api.handle import LOADED_BYTES_MAX
+from gossamer.mesh.extensions.tasks.store.store import COMMAND_S
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
 

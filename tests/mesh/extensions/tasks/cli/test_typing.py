@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.__main__ import run
+from gossamer.mesh.cli.__main__ import run
 from tests.mesh.cli.nodes import Nodes, until
 
 PROGRAM = """

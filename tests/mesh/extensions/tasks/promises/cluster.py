@@ -11,8 +11,8 @@ from contextvars import copy_context
 from math import inf
 from typing import Any, TypeVar
 
-from mesh import MeshError, Node
-from sim import Livelock, SimNode, World
+from gossamer import MeshError, Node
+from gossamer.sim import Livelock, SimNode, World
 from tests.mesh.extensions.tasks.promises.case import (
     Case,
     CrashLoop,

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, assert_never
 
-from mesh import Agent, Fatal, TaskContext, TaskFailed, Uncertain, UnknownTask
+from gossamer import Agent, Fatal, TaskContext, TaskFailed, Uncertain, UnknownTask
 from tests.mesh.extensions.tasks.promises import values
 from tests.mesh.extensions.tasks.promises.case import Job
 from tests.mesh.extensions.tasks.promises.ledger import Ledger

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from mesh import KeepersUnreachable, MeshError, Node, TaskFailed, UnknownTask
-from sim import SimNode
+from gossamer import KeepersUnreachable, MeshError, Node, TaskFailed, UnknownTask
+from gossamer.sim import SimNode
 from tests.mesh.extensions.tasks.promises import values
 from tests.mesh.extensions.tasks.promises.case import Cancel, Job, Pause, Resubmit
 from tests.mesh.extensions.tasks.promises.cluster import Cluster, Died, Overdue

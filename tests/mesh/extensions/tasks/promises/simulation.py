@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from sim import SimError, World
+from gossamer.sim import SimError, World
 from tests.mesh.extensions.tasks.promises.case import HOUR, Case
 from tests.mesh.extensions.tasks.promises.cluster import Cluster
 from tests.mesh.extensions.tasks.promises.interpreter import ERRORS, TASK_OPTIONS, class_of, leaves

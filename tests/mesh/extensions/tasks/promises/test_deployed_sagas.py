@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Fatal, Node, TaskContext
+from gossamer.mesh.extensions.tasks.cli.task_check import check_task
 from gossamer.sim import World
-from mesh.extensions.tasks.cli.task_check import check_task
 from tests.mesh.extensions.tasks.support import SECRET
 
 pytestmark = pytest.mark.pure

@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 from gossamer import MeshError, Node, TaskHandle
+from gossamer.mesh.extensions.tasks.execution.replay_check import ReplayCheck
 from gossamer.sim import World
-from mesh.extensions.tasks.execution.replay_check import ReplayCheck
 from tests.mesh.extensions.tasks.promises.deploys import (
     EDITS,
     HARMLESS,
