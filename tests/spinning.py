@@ -23,7 +23,7 @@ PER_SECOND = 30  # bootstrapping a Raft group polls 20 times a second
 SECONDS = 4
 WORK_MIN = 3  # operations that the test starts in the watched second
 STARTERS = {"run", "run_in", "start", "start_in", "gather", "create_task", "ensure_future"}
-NOT_THE_TEST = {"mesh", "crdt", "transport", "sim", *sys.stdlib_module_names}
+NOT_THE_TEST = {"gossamer", *sys.stdlib_module_names}
 
 
 class Spins:
@@ -69,12 +69,12 @@ def _starts_work(frame: FrameType) -> bool:
     """Sleeping is no work, and neither is what a condition of ``run_until`` reads."""
     module = frame.f_globals.get("__name__", "")
     if frame.f_code.co_flags & CO_COROUTINE:
-        return _is_test(frame) or (module.startswith("mesh.") and _is_test(frame.f_back))
+        return _is_test(frame) or (module.startswith("gossamer.mesh.") and _is_test(frame.f_back))
     return (frame.f_code.co_name in STARTERS or module == "gossamer.mesh.core.blocking") and _is_test(frame.f_back)
 
 
 def _is_test(frame: FrameType | None) -> bool:
-    module = "sim" if frame is None else frame.f_globals.get("__name__", "")
+    module = "gossamer" if frame is None else frame.f_globals.get("__name__", "")
     return (
         module.partition(".")[0] not in NOT_THE_TEST
         or ".scenarios." in module

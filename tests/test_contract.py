@@ -34,7 +34,6 @@ from gossamer import (
     Space,
     TopicMessage,
     UnknownMember,
-    mesh,
 )
 from gossamer.crdt import Change, CrdtError, Document, Event, HistoryCut, List, Map, Set, Text, VectorClock
 from gossamer.mesh.base import errors
@@ -132,10 +131,10 @@ def test_without_discovery_there_are_bootstrap_and_whom_one_knew() -> None:
         world.run(a.node.wait_for_members(2, timeout=5.0))
 
 
-def test_all_that_a_node_raises_or_tells_is_in_mesh() -> None:
-    for module, root in ((errors, mesh.MeshError), (facts, mesh.Fact)):
+def test_all_that_a_node_raises_or_tells_is_public() -> None:
+    for module, root in ((errors, errors.MeshError), (facts, facts.Fact)):
         defined = {name for name, each in vars(module).items() if isinstance(each, type) and issubclass(each, root)}
-        assert defined <= set(module.__all__) and all(getattr(mesh, each) for each in defined)
+        assert defined <= set(module.__all__) and all(getattr(gossamer, each) for each in defined)
 
 
 # -- shared state: a space, and a document -----------------------------------------------------------------------------
@@ -357,7 +356,7 @@ def test_messages_of_every_kind() -> None:
         world.run(talk())
         world.run_until(lambda: len(heard) == 3)
         assert sorted(str(each.body) for each in heard) == ["[2]", "b'3'", "{'n': 1}"]
-        assert a.dropped == {"no handler": 1} and c.dropped == {}  # nobody at ``a`` listens to broadcasts
+        assert a.dropped == {"no_handler": 1} and c.dropped == {}  # nobody at ``a`` listens to broadcasts
         world.spawn(1, program=lambda name, **options: Node("n2", secret="the secret of a world", **options))
         world.run(a.wait_for_members(4, timeout=5.0))
         with pytest.raises(AmbiguousName):

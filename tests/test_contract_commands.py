@@ -22,7 +22,7 @@ class Up:
     """``gossamer up`` as a real process, and the events it prints."""
 
     def __init__(self, *arguments: str) -> None:
-        command = [sys.executable, "-m", "gossamer.mesh.cli", "up", "--json", "--no-discovery", *arguments]
+        command = [sys.executable, "-m", "gossamer", "up", "--json", "--no-discovery", *arguments]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
     def __enter__(self) -> Up:

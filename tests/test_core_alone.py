@@ -42,7 +42,7 @@ asyncio.run(main())
 """
 OBSERVED = """
 import asyncio, msgspec
-import mesh.extensions.observe.web.server
+import gossamer.mesh.extensions.observe.web.server
 from gossamer import Node
 from gossamer.mesh.control.requests import decode
 from gossamer.mesh.core.extension import Extension
@@ -57,13 +57,13 @@ asyncio.run(main())
 """
 NAMES_THAT_ARE_LEFT = """
 import pickle, pydoc
-import gossamer.sim, mesh
+import gossamer.sim
 from gossamer import *
 from gossamer.blocking import BlockingSpace
 from gossamer.sim import *
 
 assert pickle.loads(pickle.dumps(NodeConfig())) == NodeConfig()
-assert all(pydoc.render_doc(module) for module in (gossamer, gossamer.sim, mesh))
+assert all(pydoc.render_doc(module) for module in (gossamer, gossamer.sim))
 print(*globals())
 """
 REVOCATION = """

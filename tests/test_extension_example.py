@@ -28,7 +28,7 @@ BLOCKS = dict(re.findall(r"```python\n# (.*?)\n(.*?)```", PAGES, re.DOTALL))
 @pytest.fixture
 def greetings(monkeypatch: pytest.MonkeyPatch) -> type[Extension]:
     for name, block in (("extension", "greetings.py"), ("control", "mesh/extensions/greetings/control.py")):
-        module = ModuleType(f"mesh.extensions.greetings.{name}")
+        module = ModuleType(f"gossamer.mesh.extensions.greetings.{name}")
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(BLOCKS[block], name, "exec", dont_inherit=True), vars(module))
     module.Greetings.control = (module.__name__,)

@@ -1,83 +1,99 @@
-"""What one installs is what one imports, whatever files lie beside the program."""
+"""A project may have modules of its own with the names of gossamer's folders."""
 
-from __future__ import annotations
-
-import shutil
+import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from tests.test_docs import environment
+from gossamer.mesh.base.own_code import is_own_code
 
-PROGRAM = """
-import asyncio, sim, transport
-import gossamer, mesh
-from gossamer import AmbiguousName, Node
+NAMES = ("bench", "crdt", "mesh", "sim", "tests", "transport")
+IMPORTS = f"""
+import {", ".join(NAMES)}
+assert all(module.MINE for module in ({", ".join(NAMES)}))
+"""
+PROGRAM = f"""{IMPORTS}
+from gossamer import Node
+from gossamer.crdt import Document
+from gossamer.sim import World, converged
 
-assert transport.MINE and sim.MINE, "the program's own files"
-assert Node is mesh.Node and AmbiguousName is mesh.AmbiguousName and gossamer.__version__
+with Node(listen="127.0.0.1:0", discovery=False) as node:
+    node.counter("runs").increment()
+    print(node.counter("runs").value)
+with World(seed=1) as world:
+    one, other = world.spawn(2)
+    one.node.counter("runs").increment(2)
+    world.run_until(converged)
+    print(other.node.counter("runs").value)
+"""
+OWN_ERRORS = """
+import enum
 
-async def main():
-    async with Node(listen="127.0.0.1:0", discovery=False) as node:
-        node.counter("n").increment()
-        print(node.counter("n").value)
+class Side(enum.Enum):
+    LEFT = 1
 
-asyncio.run(main())
+class Torn(Exception):
+    pass
+"""
+RECORDED_ERROR = """
+from gossamer.mesh.extensions.tasks.journal.failures import describe, rebuild
+from {module} import Side, Torn
+
+error = rebuild(describe(Torn(Side.LEFT)))
+print(type(error) is Torn, error.args == (Side.LEFT,))
 """
 
 
-def test_a_node_runs_beside_files_with_common_names(tmp_path: Path) -> None:
-    for name in ("transport", "sim", "bench", "tests"):
-        (tmp_path / f"{name}.py").write_text("MINE = True")
+def run(folder, *arguments):
+    """Run a module with gossamer as it is installed. Like the command, ``-P`` leaves ``folder`` off the path."""
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    flags = ["-P"] if arguments[0] == "gossamer" else []
+    command = [sys.executable, *flags, "-m", *arguments]
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+
+
+def write_modules(folder, pattern):
+    for name in NAMES:
+        path = folder / pattern.format(name)
+        path.parent.mkdir(exist_ok=True)
+        path.write_text("MINE = True")
+
+
+@pytest.mark.parametrize("pattern", ["{}.py", "{}/__init__.py"])
+def test_a_node_and_a_world_run_beside_them(pattern, tmp_path):
+    write_modules(tmp_path, pattern)
     (tmp_path / "program.py").write_text(PROGRAM)
-    done = subprocess.run(
-        [sys.executable, "program.py"], cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False
-    )
-    assert done.stdout == "1\n", done.stderr
+    done = run(tmp_path, "program")
+    assert done.stdout == "1\n2\n", done.stderr
 
 
-@pytest.mark.parametrize("own", ["{}.py", "{}/__init__.py"])
-@pytest.mark.parametrize("package", ["mesh", "crdt", "sim"])
-def test_each_public_module_says_which_file_to_rename(package: str, own: str, tmp_path: Path) -> None:
-    path = tmp_path / own.format(package)
-    path.parent.mkdir(exist_ok=True)
-    path.write_text("")
-    lines = ["import gossamer.sim"]
-    if package != "sim":
-        lines += ["from gossamer import Node", "from gossamer.blocking import BlockingSpace"]
-        lines += [f"import gossamer.{module}" for module in ("a2a", "mcp", "yjs", "__main__")]
-    if package == "crdt":
-        lines += ["import gossamer.crdt"]
-    program = "".join(f"try: {line}\nexcept ImportError as error: print(error)\n" for line in lines)
-    printed = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment(), text=True)
-    name = own.format(package).partition("/")[0]
-    assert printed.count(f"{name} hides gossamer's package {package!r}: rename it") == len(lines), printed
+def test_a_program_that_gossamer_runs_imports_them(tmp_path):
+    write_modules(tmp_path, "{}.py")
+    (tmp_path / "app.py").write_text(f"{IMPORTS}\nraise SystemExit('they are mine')")
+    done = run(tmp_path, "gossamer", "run", "app.py", "--no-discovery", "--listen", "127.0.0.1:0", "--data", "data")
+    assert "they are mine" in done.stderr, done.stderr
 
 
-@pytest.mark.parametrize("line", ["from gossamer import SIZE", "import mesh; mesh.SIZE", "import crdt.mine"])
-def test_gossamer_run_says_which_file_to_rename(line: str, tmp_path: Path) -> None:
-    (tmp_path / "mesh.py").write_text("SIZE = 3")
-    (tmp_path / "crdt").mkdir()
-    (tmp_path / "app.py").write_text(line)
-    command = [sys.executable, "-P", "-m", "gossamer", "run", "app.py", "--no-discovery", "--data", "data"]
-    done = subprocess.run(command, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False)
-    assert done.stderr.count("rename it") == 1, done.stderr
+@pytest.mark.parametrize("module", ["mesh", "sim", "mesh.base.errors", "mesh.agents.errors", "crdt.mine"])
+def test_a_task_records_the_errors_of_such_a_module_with_their_classes(module, tmp_path):
+    path = tmp_path.joinpath(*module.split(".")).with_suffix(".py")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    for package in path.relative_to(tmp_path).parents[:-1]:
+        (tmp_path / package / "__init__.py").touch()
+    path.write_text(OWN_ERRORS)
+    (tmp_path / "program.py").write_text(RECORDED_ERROR.format(module=module))
+    done = run(tmp_path, "program")
+    assert done.stdout == "True True\n", done.stderr
 
 
-def test_a_checkout_is_not_taken_for_the_programs_own_files(tmp_path: Path) -> None:
-    shutil.copytree(Path(__file__).parents[1] / "gossamer", tmp_path / "gossamer")
-    program = "import gossamer; print(gossamer.__file__, gossamer.Node.__name__)"
-    printed = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment(), text=True)
-    assert printed == f"{tmp_path}/gossamer/__init__.py Node\n"
+@pytest.mark.parametrize("module", ["gossamer", "gossamer.mesh.node", "gossamer.transport.link", "gossamer.sim.world"])
+def test_the_library_is_own_code(module):
+    assert is_own_code(module)
 
 
-def test_programs_for_the_former_name_get_the_same_modules() -> None:
-    import mesh.transport.errors
-    import mesh.transport.identity
-
-    import transport.errors
-    import transport.identity
-
-    assert transport.identity is mesh.transport.identity and transport.errors is mesh.transport.errors
+@pytest.mark.parametrize(
+    "module", [*NAMES, "mesh.node", "gossamer_app", "gossamer.bench.tasks", "gossamer.sim.scenarios.calm", None]
+)
+def test_programs_are_not_own_code(module):
+    assert not is_own_code(module)

@@ -16,7 +16,9 @@ THEIRS = "".join(f"import {name}\n" for name in COMMON) + (
 )
 
 
-@pytest.mark.skipif(not entry_points(group="pytest11", name="sim.pytest_plugin"), reason="gossamer is not installed")
+@pytest.mark.skipif(
+    not entry_points(group="pytest11", name="gossamer.pytest_plugin"), reason="gossamer is not installed"
+)
 @pytest.mark.parametrize("command", [(sys.executable, "-m", "pytest"), (f"{sysconfig.get_path('scripts')}/pytest",)])
 @pytest.mark.parametrize("name", ["{}.py", "{}/__init__.py"], ids=["files", "folders"])
 def test_a_project_has_its_own_modules_of_our_names(command: tuple[str, ...], name: str, tmp_path: Path) -> None:

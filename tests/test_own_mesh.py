@@ -82,7 +82,7 @@ def app(tmp_path):
 
 def run_pytest(text, folder, *options):
     (folder / "test_theirs.py").write_text(text)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "sim.pytest_plugin", "test_theirs.py", *options]
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "gossamer.pytest_plugin", "test_theirs.py", *options]
     done = subprocess.run(command, cwd=folder, env=environment(), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

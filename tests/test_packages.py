@@ -14,13 +14,12 @@ pytest.importorskip("hatchling")
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parent.parent
+FOLDERS = ("crdt", "mesh", "sim", "transport")
 PROGRAM = """
-import transport.errors, transport.address, gossamer, mesh.transport.address
-from gossamer.sim import World
-assert transport.errors.Misuse is gossamer.Misuse and transport.address is mesh.transport.address
-with World() as world:
+from gossamer import crdt, mesh, sim, transport
+with sim.World() as world:
     world.spawn(1)
-print(transport.__file__, transport.errors.__file__, sep="\\n")
+print(crdt.__file__, mesh.__file__, sim.__file__, transport.__file__, sep="\\n")
 """
 
 
@@ -35,26 +34,22 @@ def files_of(wheel):
         return {name: packed.read(name) for name in packed.namelist() if not name.endswith("/RECORD")}
 
 
-def test_the_wheel_has_each_file_once_and_needs_no_link(tmp_path):
+def test_the_wheel_has_one_package_with_each_file_once_and_needs_no_link(tmp_path):
     wheel = build("wheel", ROOT, tmp_path / "wheel")
     files = files_of(wheel)
     copies = Counter(files.values())
     assert [name for name, content in files.items() if content and copies[content] > 1] == []
-    assert {name.split("/")[0] for name in files if "dist-info" not in name} == {
-        "crdt",
-        "gossamer",
-        "mesh",
-        "sim",
-        "transport",
-    }
+    assert {name.split("/")[0] for name in files if "dist-info" not in name} == {"gossamer"}
 
     with tarfile.open(build("sdist", ROOT, tmp_path / "sdist")) as packed:
         packed.extractall(tmp_path / "source", filter="data")
     (source,) = (tmp_path / "source").iterdir()
-    (source / "mesh/transport").write_text("../transport")  # the link, as git writes it on Windows
-    assert files_of(build("wheel", source, tmp_path / "again")) == files
+    assert files_of(build("wheel", source, tmp_path / "from sdist")) == files
+    for folder in FOLDERS:
+        (source / "gossamer" / folder).write_text(f"../{folder}")  # a link, as git writes it on Windows
+    assert files_of(build("wheel", source, tmp_path / "without links")) == files
 
     shutil.unpack_archive(wheel, tmp_path / "installed", "zip")
     for tree in (tmp_path / "installed", source):
         places = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tree, text=True).splitlines()
-        assert [Path(place).is_relative_to(tree) for place in places] == [True, True]
+        assert [Path(place).is_relative_to(tree) for place in places] == [True] * len(FOLDERS)

@@ -14,7 +14,7 @@ import pytest
 
 import gossamer
 from tests import stubs
-from tests.public_api import MODULES, PACKAGES, exported, listed, members, named_by
+from tests.public_api import MODULES, exported, members, named_by
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -55,15 +55,6 @@ def test_type_checkers_see_the_same_objects_as_programs(package: str) -> None:
     assert [name for name in static["__all__"] if static[name] is not getattr(import_module(package), name)] == []
 
 
-@pytest.mark.parametrize(("old", "new"), [("mesh", "gossamer"), ("sim", "gossamer.sim"), ("crdt", "gossamer.crdt")])
-def test_old_imports_give_the_same_objects(old: str, new: str) -> None:
-    before, now = {}, {}
-    exec(f"from {old} import *", before)
-    exec(f"from {new} import *", now)
-    assert [name for name in before if now.get(name) is not before[name]] == []
-    assert set(import_module(old).__all__) - set(listed(new)) <= {"LetterDied", "LoopHeld"}, "add it to __all__"
-
-
 @pytest.mark.slow
 def test_only_gateways_and_rooms_need_an_extra_and_they_name_it() -> None:
     program = """
@@ -89,7 +80,7 @@ def test_examples_import_public_names_only() -> None:
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
         if isinstance(node, ast.Import | ast.ImportFrom)
         for module in ([node.module or ""] if isinstance(node, ast.ImportFrom) else [each.name for each in node.names])
-        if module.partition(".")[0] in PACKAGES and module not in MODULES
+        if module.partition(".")[0] == "gossamer" and module not in MODULES
     ]
     assert not wrong
 

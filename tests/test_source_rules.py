@@ -17,6 +17,7 @@ from gossamer.mesh.base import extensions
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("crdt", "transport", "mesh", "sim")
+INSTALLED_AS = tuple(f"gossamer.{package}" for package in PACKAGES)
 
 # Whom a package may import of ours, itself aside. ``mesh.cli`` may hand over to the simulator's commands, by name only.
 MAY_IMPORT: dict[str, frozenset[str]] = {
@@ -26,28 +27,21 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "sim": frozenset({"crdt", "transport", "mesh"}),
 }
 
-# The only imports against the layers.
-UPWARDS = {
-    # Only when a program imports it by its second name.
-    ("transport/__init__.py", "mesh.compat.second_names"),
-    ("transport/__init__.py", "mesh.compat.second_names.alias_transport"),
-    # Public names, which are imported at first use.
-    *(("sim/__init__.py", f"sim.extensions.tasks.endurance{name}") for name in ("", ".Survived", ".survives")),
-}
+
 TABLE = "mesh/base/extensions.py"
 
 # The cores: pure modules, and whole folders of them. A new core is added here the day it is written.
 CORES = (
-    "crdt/core/root_errors.py", "crdt/*",
+    "crdt/document.py", "crdt/genesis.py", *(f"crdt/{each.parent.name}/*" for each in ROOT.glob("crdt/*/__init__.py")),
     "transport/base.py", "transport/errors.py", "transport/identity.py", "transport/codec.py", "transport/frame.py",
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
     "transport/address.py", "transport/pairing.py", "transport/discovery/lan_multicast_core.py",
     "transport/discovery/mdns_core.py", "transport/timeouts.py",
     "transport/link.py", "transport/bounded_dict.py", "transport/opening.py", "transport/dialing/*",
-    "transport/compat.py", "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
+    "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
-    "mesh/compat/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
+    "mesh/migrations/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
     "mesh/base/machines.py", "mesh/base/member_state.py",
     "mesh/state/holders/placement.py", "mesh/state/holders/audience.py", "mesh/messaging/topics/segments.py",
     "mesh/protocol/*",
@@ -72,7 +66,7 @@ CORES = (
     "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
     "mesh/extensions/tasks/execution/replay.py",
     "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/execution/position.py",
-    "mesh/compat/format_2/records.py",
+    "mesh/migrations/format_2/records.py",
     *(f"mesh/extensions/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/adapter_errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",
     "mesh/base/setting_names.py", "mesh/base/manifest.py", "mesh/base/extensions.py",
@@ -90,7 +84,7 @@ CORES = (
     *(f"mesh/state/replica/{each}/*" for each in ("model", "compaction", "repair", "joining")),
     *(f"mesh/state/replica/logs/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
-    "mesh/base/retry_hints.py",
+    "mesh/base/retry_hints.py", "mesh/base/own_code.py",
 )  # fmt: skip
 
 # Named by a core only as a type of what it is given; a draw from the global generator is caught as a call.
@@ -100,6 +94,7 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
+    "crdt/__init__.py",  # gives tables their locks, and starts no thread
     "mesh/control/connection.py", "mesh/cli/input/takeovers.py",  # a command waits for real nodes
     "mesh/extensions/folders/cli/commands.py",  # a command waits for a real node to restart
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
@@ -110,7 +105,6 @@ DOORS = (
     "transport/runtime/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/atomic_blocks.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py", "mesh/control/client/folder_locks.py",  # the same
-    "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
     "mesh/state/replica/indexes.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
     "mesh/state/disk/read_only.py", "mesh/state/disk/fork_gate.py",  # the same
     "mesh/state/disk/index_definition.py",  # only for a real disk
@@ -138,18 +132,18 @@ WORLD_METHODS = frozenset({"run_in_executor"})
 
 # An extension reaches these through its context. It may name the types that it gets: events, requests and storage.
 NODE_INSIDES = (
-    "gossamer.mesh.core.runtime",
-    "gossamer.mesh.state",
-    "gossamer.mesh.messaging",
-    "gossamer.mesh.protocol",
-    "gossamer.mesh.base.messages",
-    "gossamer.mesh.base.wire",
+    "mesh.core.runtime",
+    "mesh.state",
+    "mesh.messaging",
+    "mesh.protocol",
+    "mesh.base.messages",
+    "mesh.base.wire",
 )
 NODE_ITSELF = ("mesh/base", "mesh/core", "mesh/messaging", "mesh/protocol", "mesh/state")
 FACADE_ALSO = (
-    "gossamer.mesh.protocol.facts", "gossamer.mesh.messaging.content.received", "gossamer.mesh.messaging.topics.subscription", "gossamer.mesh.state.space",
-    "gossamer.mesh.state.store", "gossamer.mesh.messaging.content.part", "gossamer.mesh.messaging.content.spans",
-    "gossamer.mesh.messaging.topics.pattern",
+    "mesh.protocol.facts", "mesh.messaging.content.received", "mesh.messaging.topics.subscription", "mesh.state.space",
+    "mesh.state.store", "mesh.messaging.content.part", "mesh.messaging.content.spans",
+    "mesh.messaging.topics.pattern",
 )  # fmt: skip
 
 
@@ -202,9 +196,10 @@ def _collect(path: Path, source: Source, nodes: Iterable[ast.AST], *, only_types
                 attributes.add(node.attr)
             pending.append(node.value)
         elif kind is ast.Import:
-            source.imported += [(node.lineno, alias.name, only_types) for alias in node.names]
+            source.imported += [(node.lineno, _by_folder(alias.name), only_types) for alias in node.names]
         elif kind is ast.ImportFrom:
-            module = _absolute(path, node)
+            assert not node.level, f"{path}:{node.lineno}: imports are absolute here"
+            module = _by_folder(node.module)
             names = [module, *(f"{module}.{alias.name}" for alias in node.names)]
             source.imported += [(node.lineno, name, only_types) for name in names]
         elif kind is ast.If and _text_of(node.test).endswith("TYPE_CHECKING"):
@@ -230,22 +225,14 @@ def _text_of(node: ast.expr) -> str:
     return f"{_text_of(node.func)}(…)" if isinstance(node, ast.Call) else "(…)"
 
 
-def _absolute(path: Path, node: ast.ImportFrom) -> str:
-    """The module that is imported from, by its folder. Only ``transport`` imports relative to itself, since others know
-    it as ``mesh.transport``."""
-    if node.level:
-        assert path.is_relative_to(ROOT / "transport"), f"{path}:{node.lineno}: imports are absolute here"
-        parts = path.relative_to(ROOT).parts[: -node.level]
-        return ".".join((*parts, *filter(None, (node.module,))))
-    assert node.module is not None
-    return node.module.removeprefix("mesh.") if node.module.startswith("gossamer.transport") else node.module
+def _by_folder(module: str) -> str:
+    """The rules name our modules by their folders: ``mesh.node`` is ``gossamer.mesh.node``."""
+    return module.removeprefix("gossamer.") if module.startswith(INSTALLED_AS) else module
 
 
 def imports(path: Path, *, for_types: bool = False) -> Iterator[tuple[int, str]]:
     """Line and name of each import; those under ``if TYPE_CHECKING`` only if asked."""
-    found = ((line, name) for line, name, only_types in read(path).imported if for_types or not only_types)
-    upwards = {name for file, name in UPWARDS if ROOT / file == path}
-    return ((line, name) for line, name in found if name not in upwards)
+    return ((line, name) for line, name, only_types in read(path).imported if for_types or not only_types)
 
 
 def uses(path: Path) -> list[tuple[int, str]]:
@@ -357,7 +344,7 @@ def test_a_task_that_is_kept_begins_after_the_call_that_makes_it() -> None:
 
 
 def test_extensions_know_the_interface_of_a_node_only() -> None:
-    folders = {f"mesh/{each.parent.name}" for each in ROOT.glob("mesh/*/__init__.py") if not each.parent.is_symlink()}
+    folders = {f"mesh/{each.parent.name}" for each in ROOT.glob("mesh/*/__init__.py")}
     wrong = [
         located(path, line, f"imports {name}")
         for path in sources(*(f"{folder}/*" for folder in sorted(folders - {*NODE_ITSELF})))
@@ -367,8 +354,7 @@ def test_extensions_know_the_interface_of_a_node_only() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-# These serve one part, and so they import it, and it imports them.
-COMPAT_OF_PARTS = tuple(f"mesh.compat.{each.parent.name}." for each in ROOT.glob("mesh/compat/*/__init__.py"))
+MIGRATIONS = "mesh.migrations."  # each serves one part, so it imports that part, which imports it too
 
 
 @functools.cache
@@ -387,7 +373,7 @@ def folder_imports() -> dict[str, dict[str, str]]:
     for path in sources(*(f"{package}/*" for package in PACKAGES)):
         here = str(path.parent.relative_to(ROOT))
         for line, name in imports(path, for_types=path != ROOT / TABLE):
-            if name.startswith(COMPAT_OF_PARTS):
+            if name.startswith(MIGRATIONS):
                 continue
             there = folder_of(name)
             if there not in (None, here) and there not in found.setdefault(here, {}):
@@ -398,7 +384,7 @@ def folder_imports() -> dict[str, dict[str, str]]:
 def part_of(folder: str) -> str:
     """A folder directly under ``mesh/``, an extension, or the commands of one, which use the whole node."""
     parts = Path(folder).parts
-    if parts[:2] in (("mesh", "extensions"), ("mesh", "compat")):
+    if parts[:2] in (("mesh", "extensions"), ("mesh", "migrations")):
         return "/".join(parts[: 4 if parts[3:4] == ("cli",) else 3])
     return "/".join(parts[:2])
 
@@ -439,14 +425,14 @@ def test_the_modules_of_the_folders_extension_have_no_import_cycle() -> None:
         ".".join(path.relative_to(ROOT).with_suffix("").parts): {name for _, name in imports(path, for_types=True)}
         for path in sources("mesh/extensions/folders/*")
     }
-    assert "gossamer.mesh.extensions.folders.runners" in graph["gossamer.mesh.extensions.folders.extension"]
+    assert "mesh.extensions.folders.runners" in graph["mesh.extensions.folders.extension"]
     graphlib.TopologicalSorter(graph).prepare()  # raises CycleError
 
 
 def test_only_the_facade_and_the_table_name_an_extension() -> None:
     """Neither in an import, nor in a text. The facade is ``Node``, ``Client``, and the other modules beside them."""
     allowed = {*ROOT.glob("mesh/*.py"), *sources(TABLE, "sim/__init__.py")}
-    allowed |= {*sources("mesh/extensions/*", "mesh/compat/*", "sim/extensions/*")}
+    allowed |= {*sources("mesh/extensions/*", "mesh/migrations/*", "sim/extensions/*")}
     wrong = [
         located(path, line, text.strip())
         for path in sources(*(f"{package}/*" for package in PACKAGES))
@@ -469,7 +455,7 @@ def test_an_extension_needs_those_that_it_imports(name: str) -> None:
         module.split(".")[2]
         for path in sources(f"mesh/extensions/{name}/*")
         for _, module in imports(path, for_types=True)
-        if module.startswith("gossamer.mesh.extensions.")
+        if module.startswith("mesh.extensions.")
     }
     assert imported - {name} <= {*extensions.INSTALLED[name].needs}
 
@@ -583,14 +569,12 @@ INTROSPECTION = re.compile(
 
 # Each guess is a promise for good. So remove files from this list, and add none. The simulator is exempt.
 INTROSPECTING = (
-    "crdt/compat/__init__.py",
     "crdt/typed/packing.py",
     "crdt/typed/plain.py",
+    "mesh/base/own_code.py",
     "mesh/base/tracebacks.py",
     "mesh/cli/output/logs.py",
     "mesh/cli/process/stopping.py",
-    "mesh/compat/agent_node.py",
-    "mesh/compat/references.py",
     "mesh/core/dropped_calls.py",
     "mesh/core/function_threads.py",
     "mesh/extensions/agents/fingerprints.py",

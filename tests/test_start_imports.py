@@ -24,7 +24,7 @@ HEAVY = {
     "prometheus_client",
     "pydantic",
     "rich",
-    "sim",
+    "gossamer.sim",
     "spake2",
     "zeroconf",
 }
@@ -96,7 +96,7 @@ print(*sys.modules)
     [
         "blocking(Client(data=folder))",
         "asyncio.run(with_asyncio(Client(data=folder)))",
-        "from gossamer import shared_folder\nshared_folder.STANDBY_AFTER_S = 1e6\n"  # however slow the machine is
+        "from gossamer.mesh import shared_folder\nshared_folder.STANDBY_AFTER_S = 1e6\n"  # however slow the machine is
         "blocking(Client(data=folder, node=True, secret=secret))",
         "blocking(Client(address, secret=secret))",
     ],

@@ -25,7 +25,7 @@ from tests.test_docs import blocks
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parent.parent
-NODE = "mesh.cli run examples/pipeline/worker.py pipeline --no-discovery --listen 127.0.0.1:0 --json"
+NODE = "gossamer run examples/pipeline/worker.py pipeline --no-discovery --listen 127.0.0.1:0 --json"
 SERVERS = {  # the long timeouts keep them from replacing a worker that the test has frozen
     "uvicorn": "uvicorn --app-dir examples/pipeline app:app --workers 2 --fd {fd} --timeout-worker-healthcheck 300",
     "gunicorn": "gunicorn --pythonpath examples/pipeline app:app --workers 2 --preload --bind fd://{fd} "
@@ -89,7 +89,7 @@ class Site:
         return [int(each) for each in re.findall(r"Started server process \[(\d+)\]", output)]
 
     def gossamer(self, *arguments: str) -> Any:
-        command = [sys.executable, "-m", "gossamer.mesh.cli", *arguments, "--json"]
+        command = [sys.executable, "-m", "gossamer", *arguments, "--json"]
         return json.loads(subprocess.check_output(command, cwd=ROOT, env=self.variables))
 
     def members(self) -> list[tuple[str, str]]:
@@ -262,7 +262,7 @@ def test_the_django_code_of_the_page(site: Site, tmp_path: Path) -> None:
     with frozen(one):
         assert code == 202 and site.request("/documents", form, headers) == (202, answer)
     id = answer["id"]
-    watch = site.start(f"mesh.cli task watch {id} --json")
+    watch = site.start(f"gossamer task watch {id} --json")
     read_until(watch, "waiting_input")
     site.gossamer("task", "answer", id, "true")
     read_until(watch, '"state": "completed"')

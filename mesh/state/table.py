@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain, count
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from gossamer import crdt
+import gossamer.crdt as crdt
 from gossamer.crdt import Event
 from gossamer.crdt.core.paged import differing_keys
 from gossamer.crdt.tables.change import PlainChange, Record, watched_change

@@ -130,7 +130,7 @@ def test_only_a_query_that_reads_all_records_stores_fields_and_only_useful_ones(
 def test_a_repeated_query_reads_no_record_to_find_its_result(monkeypatch):
     orders = orders_in(Document("a"))
     orders.sum("cents")
-    monkeypatch.delattr("crdt.tables.index.plain_records")
+    monkeypatch.delattr("gossamer.crdt.tables.index.plain_records")
     assert orders.sum("cents", {"shop": 1}) == 100
     assert orders.count({"cents": Range(5, 8)}) == 3
     assert list(orders.select({"cents": 7}, limit=1)) == ["7"]

@@ -11,7 +11,7 @@ BELOW = {"core": (), "sequence": ("core",), "types": ("core", "sequence"), "engi
 
 @pytest.mark.parametrize("folder", BELOW)
 def test_a_folder_imports_those_below_it(folder: str) -> None:
-    allowed = tuple(f"crdt.{each}" for each in (folder, "compat", *BELOW[folder]))
+    allowed = tuple(f"crdt.{each}" for each in (folder, *BELOW[folder]))
     wrong = [
         located(path, line, name)
         for path in sources(f"crdt/{folder}/*")

@@ -19,10 +19,13 @@ INPUT_BYTES_MAX = 16_384
 # Whose branches guide it: those that read bytes. A traced step costs fifty plain ones, and to check a state that was
 # let in takes a thousand times as many as to read it.
 GUIDES = [
-    "gossamer.crdt.engine.change", "gossamer.crdt.sequence.columns", "gossamer.crdt.engine.packing", "gossamer.crdt.core.path",
-    "gossamer.crdt.engine.json_values", "gossamer.crdt.engine.retirement", "gossamer.crdt.types.counter_rows", "gossamer.crdt.engine.snapshot",
-    "gossamer.crdt.core.value", "gossamer.crdt.core.array_parts", "mesh", "transport",
-]  # fmt: skip
+    *(f"gossamer.crdt.core.{name}" for name in ("array_parts", "path", "value")),
+    *(f"gossamer.crdt.engine.{name}" for name in ("change", "json_values", "packing", "retirement", "snapshot")),
+    "gossamer.crdt.sequence.columns",
+    "gossamer.crdt.types.counter_rows",
+    "gossamer.mesh",
+    "gossamer.transport",
+]
 EXECUTED = "stat::number_of_executed_units:"  # libFuzzer's
 
 

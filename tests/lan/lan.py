@@ -92,7 +92,7 @@ class Host:
     def gossamer(self) -> list[str]:
         """What a user of this host types for ``gossamer``."""
         inside = ["ip", "netns", "exec", self.space] if isinstance(self.lan, Lan) else []
-        return [*inside, sys.executable, "-m", "gossamer.mesh.cli"]
+        return [*inside, sys.executable, "-m", "gossamer"]
 
     def start(self, *arguments: str, secret: str | None = None, wait: bool = True) -> Host:
         """``gossamer up`` here, with the LAN's secret file or another secret. Returns when it is ready."""

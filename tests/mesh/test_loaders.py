@@ -14,7 +14,7 @@ import sys
 from gossamer import KeepersUnreachable, MemberUp, MeshError, Node, NodeConfig, Space
 
 def show_loaded():
-    print([name for name in ("consensus", "tasks") if f"mesh.extensions.{name}.extension" in sys.modules])
+    print([name for name in ("consensus", "tasks") if f"gossamer.mesh.extensions.{name}.extension" in sys.modules])
 
 local = {"listen": "127.0.0.1:0", "discovery": False}
 for _ in range(2):

@@ -203,8 +203,8 @@ async def test_a_message_of_an_unknown_kind_is_refused_by_name_and_the_link_stay
         assert link.try_send(Lane.CONTROL, bytes((0x92, 99, 1)))  # an array of kind 99, and something
         assert await ben.request("ann", "echo", 2, timeout=60) == 2  # control went first, so it was handled by now
         assert inside.links(ben)[ann.id] is link
-        assert ann.dropped == {"a kind of message this version does not know": 1}
-        assert ben.dropped == {"a kind of message a peer does not know": 1}
+        assert ann.dropped == {"unknown_kind": 1}
+        assert ben.dropped == {"unknown_to_peer": 1}
 
 
 async def test_a_node_starts_once_however_often_it_is_asked_at_once() -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Client, MeshError, MeshUnreachable, Node, PeerMisbehaved, mesh
+from gossamer import Client, DataOfAnotherMesh, MeshError, MeshUnreachable, Node, PeerMisbehaved
 from gossamer.sim.convergence import converged
 from gossamer.sim.scenarios.split import everybody_sees_everybody
 from gossamer.sim.world import World
@@ -71,7 +71,7 @@ async def test_from_no_secret_to_a_first_one_to_open_and_back_nothing_is_lost(tm
 async def test_another_name_is_another_mesh(tmp_path: Path) -> None:
     async with members(tmp_path, "ann", secret="x") as (ann,):
         ann.counter("n").increment()
-    with pytest.raises(mesh.DataOfAnotherMesh) as told:
+    with pytest.raises(DataOfAnotherMesh) as told:
         await Node("ann", mesh="office", secret="x", data=tmp_path / "ann", discovery=False).start()
     assert (told.value.data, told.value.owner, told.value.mesh) == (str(tmp_path / "ann"), "default", "office")
     assert isinstance(told.value, MeshError)

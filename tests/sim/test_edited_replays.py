@@ -146,7 +146,7 @@ def test_replay():
     assert bank.run(plan.seed, plan=plan).error is None
 """
     pytester.makepyfile(bank=GONE, check=TEST, test_replay=test)
-    result = pytester.runpytest_subprocess("-p", "sim.pytest_plugin")
+    result = pytester.runpytest_subprocess("-p", "gossamer.pytest_plugin")
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines([f"*{plan.faults[0].name} did not strike*"])
 

@@ -9,12 +9,12 @@ pytest_plugins = ["pytester"]
 
 ROOT = Path(__file__).parents[2]
 # pytest does this by itself for an installed wheel, but not for an editable installation.
-AS_FOR_A_WHEEL = "import pytest\npytest.register_assert_rewrite('crdt', 'mesh', 'sim')\n"
+AS_FOR_A_WHEEL = "import pytest\npytest.register_assert_rewrite('gossamer')\n"
 REWRITTEN = """
 import sys
 
 def rewritten():
-    ours = [name for name in sys.modules if name.partition(".")[0] in ("crdt", "mesh", "sim")]
+    ours = [name for name in sys.modules if name.startswith(("gossamer.crdt", "gossamer.mesh", "gossamer.sim"))]
     return {name for name in ours if "@pytest_ar" in vars(sys.modules[name])}
 """
 
@@ -34,7 +34,7 @@ def test_world(world):
     assert rewritten() == set()
 
 def test_shipped_tests():
-    import mesh.extensions.gateway.backends.suite, sim.scenarios.calm
+    import gossamer.mesh.extensions.gateway.backends.suite, gossamer.sim.scenarios.calm
     assert {"gossamer.mesh.extensions.gateway.backends.suite", "gossamer.sim.scenarios.calm"} <= rewritten()
 """
     run(pytester, monkeypatch, test, conftest="from gossamer import Node").assert_outcomes(passed=2)

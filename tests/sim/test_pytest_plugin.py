@@ -38,7 +38,7 @@ def test_unrelated():
 def run(pytester: pytest.Pytester, *options: str) -> pytest.RunResult:
     pytester.makepyfile(test_theirs=THEIRS)
     pytester.makeini("[pytest]\nasyncio_default_fixture_loop_scope = function\n")
-    return pytester.runpytest_inprocess("-p", "sim.pytest_plugin", *options)
+    return pytester.runpytest_inprocess("-p", "gossamer.pytest_plugin", *options)
 
 
 def test_seeds_are_chosen_on_the_command_line_and_a_failure_says_how_to_see_it_again(

@@ -307,7 +307,7 @@ def test_pytest_shows_an_error_that_was_only_logged(pytester: pytest.Pytester) -
             with suppress(Exception):
                 world.run(bank.node.request(bank.name, "withdraw", 50))
     """)
-    result = pytester.runpytest_subprocess("-p", "sim.pytest_plugin")
+    result = pytester.runpytest_subprocess("-p", "gossamer.pytest_plugin")
     result.stdout.fnmatch_lines(["*test_bank*n1 logged an error*the balance is negative*", "*1 passed*"])
 
 

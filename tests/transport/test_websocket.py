@@ -269,7 +269,8 @@ async def test_closing_the_transport_ends_everything_at_both_ends(net: Net) -> N
 
 def test_the_package_alone_imports_no_aiohttp() -> None:
     heavy = "{'aiohttp', 'zeroconf', 'cryptography', 'ifaddr'}"
-    code = f"import sys, transport.base, transport.discovery, transport.system; assert not {heavy} & set(sys.modules)"
+    imports = "import sys; from gossamer.transport import base, discovery, system"
+    code = f"{imports}; assert not {heavy} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=WAIT_S)
 
 

@@ -23,7 +23,7 @@ from gossamer.mesh.core.config import DEFAULT, NodeConfig, Profile
 from gossamer.mesh.core.stored_members import known_keys, mesh_id
 
 if TYPE_CHECKING:
-    from gossamer.mesh.extensions.agents.agent import Agent
+    from gossamer.mesh.agent_types import Agent
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-import gossamer
 from gossamer.mesh.base.setting_names import VARIABLE_PREFIX
 from gossamer.mesh.cli.commands.identity import new_secret
 from gossamer.mesh.cli.input.options import GRACE_S
@@ -141,7 +140,7 @@ class Cluster:
         with create_private(self.secret_file) as file:
             file.write(f"{secret}\n".encode())
         self.mesh = "demo-" + hashlib.blake2b(secret.encode(), digest_size=4).hexdigest()
-        root = str(Path(gossamer.__file__).parent.parent)
+        root = str(Path(sys.modules["gossamer"].__path__[0]).parent)
         path = os.pathsep.join(each for each in (root, os.environ.get("PYTHONPATH")) if each)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(VARIABLE_PREFIX)}
         # its own state folder: the user's commands do not see these nodes

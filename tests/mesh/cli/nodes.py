@@ -34,7 +34,7 @@ class Nodes(ExitStack):
 
     def spawn(self, *arguments: str, **variables: str) -> subprocess.Popen[str]:
         """A command that continues to run."""
-        command = [sys.executable, "-m", "gossamer.mesh.cli", *arguments]
+        command = [sys.executable, "-m", "gossamer", *arguments]
         # A job of its own, as in a shell. Otherwise the end of a guarded command can orphan the process group of all
         # tests, which gets SIGHUP if one of them has stopped a node.
         group = 0 if arguments[0] in ("lock", "leader") else None

@@ -277,7 +277,7 @@ def loaded_by(code: str) -> set[str]:
 
 
 def test_the_client_of_local_commands_is_light() -> None:
-    assert not {"asyncio", "msgspec", "nacl", "cryptography"} & loaded_by("import mesh.control.connection")
+    assert not {"asyncio", "msgspec", "nacl", "cryptography"} & loaded_by("import gossamer.mesh.control.connection")
 
 
 @pytest.mark.posix
@@ -312,11 +312,10 @@ def test_help_is_quick_and_light() -> None:
         "resource",
         "select",
     }
-    declarations = {each for each in besides if re.fullmatch(r"mesh\.extensions(\.\w+(\.cli.*)?)?", each)}
-    packages = {"crdt", "gossamer.crdt.core", "mesh", "gossamer.mesh.base", "mesh.compat", "gossamer.mesh.control"}
-    small = {"crdt.compat", "mesh.compat.old_paths", "mesh.compat.second_names", "gossamer.mesh.control.errors"}
-    small.add("gossamer.crdt.core.name_table")
-    small |= {f"mesh.base.{each}" for each in ("escaping", "extensions", "manifest", "sizes")}
+    declarations = {each for each in besides if re.fullmatch(r"gossamer\.mesh\.extensions(\.\w+(\.cli.*)?)?", each)}
+    packages = {"gossamer", "gossamer.mesh", "gossamer.mesh.base", "gossamer.mesh.control"}
+    small = {"gossamer.mesh.control.errors"}
+    small |= {f"gossamer.mesh.base.{each}" for each in ("escaping", "extensions", "manifest", "sizes")}
     assert besides - declarations - packages == small
 
 
@@ -438,7 +437,7 @@ def test_version() -> None:
 @pytest.mark.posix
 def test_a_reader_that_has_enough_is_no_error() -> None:
     done = subprocess.run(
-        f"{sys.executable} -m gossamer.mesh.cli completion bash | head -c 1", shell=True, capture_output=True, text=True,
+        f"{sys.executable} -m gossamer completion bash | head -c 1", shell=True, capture_output=True, text=True,
         timeout=NEVER_S, check=True, cwd=ROOT,
     )  # fmt: skip
     assert done.stderr == ""

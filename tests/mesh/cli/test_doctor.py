@@ -10,9 +10,9 @@ from gossamer.transport.system.machine_ids import machine_ids
 from tests.mesh.cli.nodes import SHOP, Nodes, until
 
 OLDER = """
-import mesh.protocol.record
+import gossamer.mesh.protocol.record
 from tests.mesh.cli.shop import agent
-mesh.protocol.record.PROTOCOL_VERSION = 4
+gossamer.mesh.protocol.record.PROTOCOL_VERSION = 4
 """
 
 

@@ -25,7 +25,7 @@ __all__ = ["home"]  # a fixture
 def test_output_on_a_full_disk_is_one_line_on_standard_error(command: str, home: dict[str, str]) -> None:
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
-            [sys.executable, "-m", "gossamer.mesh.cli", *command.split()], env=home, stdout=full, stderr=subprocess.PIPE,
+            [sys.executable, "-m", "gossamer", *command.split()], env=home, stdout=full, stderr=subprocess.PIPE,
             text=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
     assert done.returncode == 1
@@ -37,7 +37,7 @@ def test_a_reader_that_has_enough_is_no_failure(home: dict[str, str]) -> None:
     read_end, write_end = os.pipe()
     os.close(read_end)
     done = subprocess.run(
-        [sys.executable, "-m", "gossamer.mesh.cli", "secret"], env=home, stdout=write_end, stderr=subprocess.PIPE,
+        [sys.executable, "-m", "gossamer", "secret"], env=home, stdout=write_end, stderr=subprocess.PIPE,
         timeout=WAIT_S, check=False,
     )  # fmt: skip
     os.close(write_end)
@@ -46,7 +46,7 @@ def test_a_reader_that_has_enough_is_no_failure(home: dict[str, str]) -> None:
 
 def test_a_command_without_any_output_runs(home: dict[str, str]) -> None:
     done = subprocess.run(
-        f"{sys.executable} -m gossamer.mesh.cli secret >&- 2>&-", shell=True, env=home, timeout=WAIT_S, check=False
+        f"{sys.executable} -m gossamer secret >&- 2>&-", shell=True, env=home, timeout=WAIT_S, check=False
     )
     assert done.returncode == 0
 
@@ -73,7 +73,7 @@ def test_process_1_of_a_container_can_be_ended_from_the_first_moment(home: dict[
     """The kernel ignores signals for it that it has no handler for, so there has to be one."""
     program = (
         "import os, signal; own = os.getpid(); os.getpid = lambda: 1\n"
-        "import mesh.cli.__main__ as cli\n"
+        "import gossamer.mesh.cli.__main__ as cli\n"
         "cli.run = lambda: os.kill(own, signal.SIGTERM)\n"
         "cli.main()"
     )
@@ -86,7 +86,7 @@ def test_a_node_lives_and_ends_though_its_terminal_is_stopped(home: dict[str, st
     screen, terminal = os.openpty()
     termios.tcflow(terminal, termios.TCOOFF)
     node = subprocess.Popen(
-        [sys.executable, "-m", "gossamer.mesh.cli", "up", "ann", "--no-discovery"], env=home, stdin=subprocess.DEVNULL,
+        [sys.executable, "-m", "gossamer", "up", "ann", "--no-discovery"], env=home, stdin=subprocess.DEVNULL,
         stdout=terminal, stderr=terminal,
     )  # fmt: skip
     until = time.monotonic() + WAIT_S

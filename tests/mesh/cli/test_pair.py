@@ -56,7 +56,7 @@ def secret_file(tmp_path: Path) -> Path:
 @contextmanager
 def pairing(home: dict[str, str], *arguments: str) -> Iterator[tuple[subprocess.Popen[str], list[str]]]:
     """A waiting ``gossamer pair``, and the options of ``up`` that it prints."""
-    command = [sys.executable, "-m", "gossamer.mesh.cli", "pair", *arguments]
+    command = [sys.executable, "-m", "gossamer", "pair", *arguments]
     with subprocess.Popen(command, env=home, text=True, stdout=subprocess.PIPE) as waiting:
         try:
             assert waiting.stdout is not None

@@ -112,7 +112,7 @@ def test_a_crew_joins_the_paired_mesh(laptop: Home) -> None:
     with (
         founded("office", "--mesh", "shop") as office,
         joined(laptop, office, "laptop"),
-        subprocess.Popen([sys.executable, "-m", "gossamer.mesh.cli", *words], env=laptop) as crew,
+        subprocess.Popen([sys.executable, "-m", "gossamer", *words], env=laptop) as crew,
     ):
         try:
             eventually(lambda: alive(office) == {"office", "laptop", "lab-1", "lab-2"}, within_s=NEVER_S)

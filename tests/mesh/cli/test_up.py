@@ -37,7 +37,7 @@ def home(tmp_path: Path) -> dict[str, str]:
 
 @contextmanager
 def up(
-    home: dict[str, str], *arguments: str, program: tuple[str, ...] = ("-m", "gossamer.mesh.cli")
+    home: dict[str, str], *arguments: str, program: tuple[str, ...] = ("-m", "gossamer")
 ) -> Iterator[tuple[subprocess.Popen[str], dict[str, Any]]]:
     """A running node, alone on its mesh, and its ready event."""
     process = subprocess.Popen(
@@ -62,7 +62,7 @@ def up(
 def process(home: dict[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
     """A command as users run it."""
     return subprocess.run(
-        [sys.executable, "-m", "gossamer.mesh.cli", *arguments], env=home, capture_output=True, text=True, timeout=WAIT_S,
+        [sys.executable, "-m", "gossamer", *arguments], env=home, capture_output=True, text=True, timeout=WAIT_S,
         check=False,
     )  # fmt: skip
 
@@ -112,9 +112,7 @@ def test_ready_comes_first_then_state_from_the_shell_and_a_clean_end(home: dict[
 def test_watch_prints_changes_until_it_is_ended(home: dict[str, str], tmp_path: Path) -> None:
     printed = tmp_path / "watched"
     with up(home, "ann"), printed.open("w") as out:
-        watching = subprocess.Popen(
-            [sys.executable, "-m", "gossamer.mesh.cli", "watch", "k", "--json"], env=home, stdout=out
-        )
+        watching = subprocess.Popen([sys.executable, "-m", "gossamer", "watch", "k", "--json"], env=home, stdout=out)
         until, number = time.monotonic() + WAIT_S, 0
         while not printed.read_text().endswith("\n"):  # whenever it begins to listen, a change comes after
             number += 1
@@ -183,7 +181,7 @@ def test_a_data_directory_is_one_folder_wherever_it_is_named(home: dict[str, str
         with up(home, "ann", f"--data={given}") as (_, ready):
             assert Path(ready["data"]).resolve() == data
             elsewhere = subprocess.run(
-                [sys.executable, "-m", "gossamer.mesh.cli", "id"], env=home, cwd=tmp_path, capture_output=True, text=True,
+                [sys.executable, "-m", "gossamer", "id"], env=home, cwd=tmp_path, capture_output=True, text=True,
                 timeout=WAIT_S, check=True,
             )  # fmt: skip
             assert elsewhere.stdout.strip() == ready["id"]
@@ -298,7 +296,7 @@ def test_a_key_that_others_can_read_is_not_used(home: dict[str, str], tmp_path: 
 @pytest.mark.slow
 def test_the_demo_holds(home: dict[str, str]) -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "gossamer.mesh.cli", "demo", "--json"], env=home, capture_output=True, text=True, timeout=100,
+        [sys.executable, "-m", "gossamer", "demo", "--json"], env=home, capture_output=True, text=True, timeout=100,
         check=False,
     )  # fmt: skip
     events = [json.loads(line) for line in done.stdout.splitlines()]
@@ -314,7 +312,7 @@ def test_an_interrupted_demo_leaves_nothing(home: dict[str, str], tmp_path: Path
     folder = tmp_path / "temporary"
     folder.mkdir()
     demo = subprocess.Popen(
-        [sys.executable, "-m", "gossamer.mesh.cli", "demo", "--json"], env={**home, "TMPDIR": str(folder)}, text=True,
+        [sys.executable, "-m", "gossamer", "demo", "--json"], env={**home, "TMPDIR": str(folder)}, text=True,
         stdout=subprocess.PIPE, stderr=subprocess.PIPE,
     )  # fmt: skip
     assert demo.stdout is not None

@@ -243,7 +243,7 @@ def test_a_context_that_is_none_is_the_senders_fault_and_hurts_nobody(world: Wor
         world.run(a.node.request(b.node.id, "echo", 1))
     world.run(a.node.send(b.node.id, 1))
     world.run_for(1.0)
-    assert b.node.dropped == {"not a value": 1}
+    assert b.node.dropped == {"invalid_value": 1}
     del causes.of
     assert world.run(a.node.request(b.node.id, "echo", 1)) == 1
     assert NOTHING.about == b""

@@ -81,7 +81,7 @@ def test_a_message_of_another_shape_is_counted_and_hurts_nobody(world: World, st
     world.run(a.node.send(b.node.id, {"article": "tea"}))
     world.run(a.node.send(b.node.id, {"article": "tea", "amount": 1}))
     world.run_for(1.0)
-    assert seen == [Order("tea", 1)] and b.node.dropped == {"another body": 1}
+    assert seen == [Order("tea", 1)] and b.node.dropped == {"invalid_body": 1}
 
 
 def test_an_annotation_nobody_knows_is_told_at_once() -> None:

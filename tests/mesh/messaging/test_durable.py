@@ -139,7 +139,7 @@ def test_what_never_succeeds_dies_is_told_and_can_be_sent_again(world: World, st
     (dead,) = a.node.dead_letters()
     assert (dead.id, dead.to, dead.body, dead.tries) == (ids[1], b.node.id, "bad", 5) and "no tea" in dead.reason
     assert [(each.letter, each.to) for each in died] == [(ids[1], b.node.id)]
-    assert a.node.dropped == {"dead letter": 1}
+    assert a.node.dropped == {"dead_letter": 1}
     world.run_for(1.0)
     a.crash("kept")
     a.restart()
@@ -197,7 +197,7 @@ def test_dead_letters_have_an_end_too_and_one_that_finds_no_room_stays_dead(worl
         world.run(a.node.send(there, [each, bytes(40_000)], durable=True, ttl=0.5))
         world.run_for(3.0)
     dead = a.node.dead_letters()
-    assert [each.body[0] for each in dead] == [3, 4] and a.node.dropped["dead letter forgotten"] == 3
+    assert [each.body[0] for each in dead] == [3, 4] and a.node.dropped["dead_letter_forgotten"] == 3
     assert not inside.boxes(inside.outbox(a.node))
     world.run(send(a, there, [bytes(80_000)]))
     with pytest.raises(OutboxFull):

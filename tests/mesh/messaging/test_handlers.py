@@ -204,7 +204,7 @@ def test_a_thousand_failures_leave_nothing_behind(world: World, start: Start) ->
     there = inside.delivery(b.node)
     assert not inside.running(there.handlers) and not inside.of_peer(there.handlers) and not inside.at_work(there.feeds)
     assert not inside.waiting(inside.direct(a.node)) and not inside.reading(inside.streams(a.node))
-    assert b.node.dropped == {"handler failed": 1100}
+    assert b.node.dropped == {"handler_failed": 1100}
     assert grown < 2000, grown
 
 
@@ -279,7 +279,7 @@ def test_a_handler_that_hangs_is_ended_and_its_letter_tried_again_then_dead(worl
     with pytest.raises(HandlerFailed, match=r"within 0\.5 s"):
         world.run(a.node.request(b.node.id, "long"))
     world.run_for(1.0)
-    assert b.node.dropped == {"handler out of time": 1}
+    assert b.node.dropped == {"handler_timeout": 1}
 
 
 def test_a_body_of_the_wrong_shape_under_a_key_is_told_each_time(world: World, start: Start) -> None:
@@ -362,4 +362,4 @@ def test_who_asks_without_end_and_takes_no_answer_costs_a_bounded_share(world: W
         for number in range(10_000):
             inside.send(a.node, b.node.id, Question(number, "nobody", 1000, b"\xc0"))
         world.run_for(1.0)
-        assert not inside.running(there.handlers) and b.node.dropped["answer lost"] == 10_000 - SOON_MAX
+        assert not inside.running(there.handlers) and b.node.dropped["answer_lost"] == 10_000 - SOON_MAX

@@ -207,7 +207,7 @@ def test_what_the_disk_refuses_to_remember_is_taken_back_and_told_and_nothing_ru
         world.run(a.node.send(there, "told", key="m"))
         world.run(a.node.send(there, "written", durable=True))
         world.run_for(5.0)
-        assert ran == ["k"] and b.node.dropped == {"disk refused": 1}
+        assert ran == ["k"] and b.node.dropped == {"disk_refused": 1}
     world.run_until(lambda world: ran == ["k", "written"], within=60.0)
     assert world.run(a.node.request(there, "book", key="k")) == 3
     assert b.node.counter("booked").value == 1

@@ -51,7 +51,7 @@ def test_bodies_at_work_are_bounded_in_bytes(
         inside.receive(inside.delivery(b.node), a.node.id, message)
     world.run_for(0.1)
     assert len(begun) == 20 and shares.size == shares.of(a.node.id) == 20 * LARGE
-    assert kind == "question" or b.node.dropped == {"handlers busy": 30}
+    assert kind == "question" or b.node.dropped == {"handlers_busy": 30}
     for number in range(3):  # another one finds room
         message = Send(BODY) if kind == "message" else Question(number + 1, "ask", 60_000, BODY)
         inside.receive(delivery, b.node.id, message)

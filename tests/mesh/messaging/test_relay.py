@@ -153,7 +153,7 @@ def test_what_was_changed_repeated_or_forged_on_the_way_is_not_delivered(world: 
             link.try_send(Lane.DIRECT, encode(each))
         world.run_for(1.0)
     assert got == [1]
-    assert b.node.dropped == {"seal broken": 4, "no way on": 1}
+    assert b.node.dropped == {"seal_broken": 4, "no_route": 1}
     assert c.node.id in inside.links(b.node)  # who handed it on is not to blame
 
 
@@ -167,7 +167,7 @@ def test_a_sealed_message_of_a_newer_version_is_counted_and_hurts_nobody(
         monkeypatch.setattr(relay, "encode", lambda each: newer if isinstance(each, Send) else encode(each))
         world.run(a.node.send(b.node.id, "x"))
         world.run_for(1.0)
-    assert b.node.dropped == {"a kind of message this version does not know": 1}
+    assert b.node.dropped == {"unknown_kind": 1}
 
 
 def test_what_finds_no_room_is_not_sealed(world: World, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,7 +221,7 @@ def test_what_waited_for_a_link_that_ended_goes_over_others_or_is_counted(
     if cause == "evicted":
         assert set(range(300 - waited, 300)) <= set(got) and a.node.dropped == {}
     else:
-        assert a.node.dropped == {"queued when its link ended": waited}
+        assert a.node.dropped == {"link_ended": waited}
     assert len(set(got)) == len(got)
 
 

@@ -289,7 +289,7 @@ def test_over_others_too_a_slow_reader_slows_the_writer_and_an_end_is_told(world
         assert world.now - before <= stream_reader.SILENCE_S + 3
         world.run_for(stream_reader.SILENCE_S + 3)
         assert len(closed) == 3 and not inside.at_work(inside.feeds(b.node))
-        assert b.node.dropped.get("stream lost") == 1
+        assert b.node.dropped.get("stream_lost") == 1
 
 
 # -- relays ------------------------------------------------------------------------------------------------------------
@@ -337,7 +337,7 @@ def test_relays_that_are_full_drop_and_never_wait_for_each_other(world: World, s
             world.run_for(20.0)
         world.run_for(20.0)
         assert world.run(a.node.request(d.node.id, "alive")) and world.run(d.node.request(a.node.id, "alive"))
-    lost = sum(each.node.dropped.get("no way on", 0) for each in (a, b, c, d))
+    lost = sum(each.node.dropped.get("no_route", 0) for each in (a, b, c, d))
     assert got["a"] > 0 and got["d"] > 0 and lost > 0
 
 

@@ -40,14 +40,14 @@ def test_an_origins_garbage_is_counted_and_hurts_no_relay(world: World, start: S
     reader = Reader(world, b, "**")
     receive(world, a, b, hostile(world, a, [b"\x92\xa1t\xc4\x01\xc1", b"\xc0"], 2))
     assert reader.got == [] and reader.messages.dropped == 2
-    assert b.node.dropped["not a message"] == 2 and a.node.id in inside.links(b.node)
+    assert b.node.dropped["invalid_message"] == 2 and a.node.id in inside.links(b.node)
 
 
 def test_a_body_that_is_no_value_is_counted_and_skipped(world: World, start: Start) -> None:
     a, b = start(2)
     reader = Reader(world, b, "**")
     receive(world, a, b, hostile(world, a, [b"\x92\xa1t\xc4\x01\xc1", b"\x92\xa1t\xc4\x01\x07"], 2))
-    assert reader.bodies == [7] and reader.messages.dropped == 1 and b.node.dropped["not a value"] == 1
+    assert reader.bodies == [7] and reader.messages.dropped == 1 and b.node.dropped["invalid_value"] == 1
 
 
 def test_one_member_with_many_logs_crowds_out_none_but_its_own(world: World, start: Start) -> None:
@@ -128,7 +128,7 @@ def test_whoever_meets_both_histories_proves_it_to_all(world: World, start: Star
     assert [(each.stream, each.seq) for each in forks] == [("topics", 1)]
     assert all(inside.logs(inside.topics(each.node)).get(Slot(TOPICS, forks[0].origin)).fork == 1 for each in (a, b, c))
     receive(world, a, c, hostile(world, a, [OTHER] * 3, 3))
-    assert reader.bodies == [7] and c.node.dropped["of a forked log"] == 3
+    assert reader.bodies == [7] and c.node.dropped["log_forked"] == 3
     d = world.spawn(1)[0]
     late = told(d)
     world.run_until(everybody_sees_everybody, within=10.0)

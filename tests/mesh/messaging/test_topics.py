@@ -96,7 +96,7 @@ def test_beyond_the_window_the_loss_is_counted_exactly(world: World, start: Star
         world.run_for(30.0)
     world.run_until(lambda world: len(reader.got) + reader.messages.dropped == 401, within=30.0)
     assert 0 < reader.messages.dropped < 400
-    assert b.node.dropped == {"lost on the way": reader.messages.dropped}
+    assert b.node.dropped == {"missed": reader.messages.dropped}
     world.run(publish(a, "t", ["after"]))
     world.run_for(1.0)
     assert reader.bodies[0] == "before" and reader.bodies[-1] == "after"
@@ -156,7 +156,7 @@ def test_a_reader_that_stops_reading_stalls_nobody_and_is_told(world: World, sta
     world.run(publish(a, "t", [bytes(5000)] * 1000))
     world.run_for(5.0)
     assert len(quick.got) == 1000 and quick.messages.dropped == 0
-    assert 0 < lazy.dropped == b.node.dropped["read too slowly"]
+    assert 0 < lazy.dropped == b.node.dropped["read_too_slowly"]
 
     async def rest() -> int:
         await lazy.__aexit__(None, None, None)
@@ -182,7 +182,7 @@ def test_a_publisher_that_is_too_fast_does_as_it_asked(world: World, start: Star
     with world.bandwidth(2_000_000):
         world.run(flood())
         world.run_for(20.0)
-    dropped = a.node.dropped.get("published too fast", 0)
+    dropped = a.node.dropped.get("published_too_fast", 0)
     assert len(reader.got) + refused + dropped == 300 and reader.messages.dropped == 0
     assert [body[0] for body in reader.bodies] == sorted(body[0] for body in reader.bodies)
     assert (refused > 0) == (on_full == "error") and (dropped > 0) == (on_full == "drop_oldest")

@@ -14,7 +14,7 @@ from tests import inside
 from tests.mesh.state.harness import Peer, Table
 
 COMPACTING = {"fold_frames": 8, "fold_bytes": 512, "durable_every_s": 0.5}
-WEIGHT_MAX = "crdt.engine.paging.TABLES_WEIGHT_MAX"
+WEIGHT_MAX = "gossamer.crdt.engine.paging.TABLES_WEIGHT_MAX"
 
 
 @dataclass

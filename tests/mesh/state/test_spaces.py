@@ -88,7 +88,7 @@ def test_there_is_a_ceiling_of_spaces_here_and_from_outside() -> None:
     b.space("x")
     b.space("y").counter("n").increment()
     table.env.run_for(0.1)
-    assert [fact.reason for fact in a.told(Dropped)] == ["spaces"]
+    assert [fact.reason for fact in a.told(Dropped)] == ["spaces_max"]
     with pytest.raises(ValueError, match="1 to 128"):
         a.space("")
 

@@ -81,7 +81,7 @@ def off(switches: tuple[Any, ...]) -> Iterator[None]:
                 stack.enter_context(patch.object(*each))
                 continue
             name, instead = (each, _nothing) if isinstance(each, str) else each
-            for module in [held for key, held in list(sys.modules.items()) if key.startswith("sim.")]:
+            for module in [held for key, held in list(sys.modules.items()) if key.startswith("gossamer.sim.")]:
                 if name in vars(module):
                     stack.enter_context(patch.object(module, name, instead))
         yield

@@ -83,7 +83,7 @@ def failed_steps_are_not_recorded() -> Iterator[None]:
 
     def forget(status: Status, name: str) -> None:
         outcome = status.outcomes.get(name)
-        if outcome is not None and isinstance(outcome.entry, StepFailed) and name not in status.begun:
+        if outcome is not None and isinstance(outcome.entry, StepFailed) and name not in status.onces.begun:
             del status.outcomes[name]
 
     def overwrite(self: Status, entry: Any) -> None:

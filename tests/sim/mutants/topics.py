@@ -72,7 +72,7 @@ def sealed_for_the_wrong_key() -> Iterator[None]:
 @mutant("calls", 2)
 def not_sealed_at_all() -> Iterator[None]:
     """Relays are handed the message itself."""
-    sodium = "mesh.messaging.routing.relay.sodium.crypto_aead_xchacha20poly1305_ietf_"
+    sodium = "gossamer.mesh.messaging.routing.relay.sodium.crypto_aead_xchacha20poly1305_ietf_"
     with (
         patch(sodium + "encrypt", lambda message, header, nonce, key: message),
         patch(sodium + "decrypt", lambda box, header, nonce, key: box),

@@ -1,6 +1,6 @@
 """The conformance tests for backends. To run them on your own:
 
-SUITE=mesh.extensions.gateway.backends.suite
+SUITE=gossamer.mesh.extensions.gateway.backends.suite
 pytest -p $SUITE --pyargs $SUITE --backend package:Class
 
 ``Class()`` is the backend. If it has ``spawn_local_agent``, that gets an ``Agent``; else ``register_endpoint`` gets an

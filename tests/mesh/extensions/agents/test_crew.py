@@ -235,7 +235,7 @@ def test_a_command_that_names_no_node_of_a_star_may_call_all_agents(crew) -> Non
 @pytest.mark.slow
 def test_a_crew_runs_and_ends_together(crew) -> None:
     home = {**environment(), "XDG_STATE_HOME": str(crew.parent)}
-    command = [sys.executable, "-m", "gossamer.mesh.cli"]
+    command = [sys.executable, "-m", "gossamer"]
     with subprocess.Popen(
         [*command, "run", str(crew), "--mesh", "crew"], env=home, stdout=subprocess.PIPE, text=True
     ) as run:

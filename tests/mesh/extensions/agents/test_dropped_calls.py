@@ -42,9 +42,9 @@ class Shop:
         node.on_message(lambda message: self.received.put_nowait(message.body))
 
     def plain(self, body: str) -> Any:
-        """A plain function that gets coroutines from ``agent.node``, also in a thread."""
+        """A plain function with this body."""
         names = {**globals(), "weakref": weakref, **vars(self), "loop": asyncio.get_running_loop(), "later": self.later}
-        exec("def work():\n    submit = asyncio.run_coroutine_threadsafe\n" + indent(body, "    "), names)
+        exec("def work():\n" + indent(body, "    "), names)
         return names["work"]
 
     async def later(self, call: Awaitable[Any]) -> None:
@@ -70,12 +70,6 @@ def in_thread(work: Any) -> None:
 DROPS = [
     "agent.node.send('n', 'hello')",
     "sent = agent.node.send('n', 'hello')",
-    "node = agent.node; in_thread(lambda: node.send('n', 'hello'))",
-    "in_thread(lambda: asyncio.run_coroutine_threadsafe and agent.node.send('n', 'hello'))",
-    "agent.node.send('n', 'hello')\nwhile True: submit(agent.node.send('n', 'again'), loop).result()",
-    "agent.node.send('n', 'hello')\ntry: submit(agent.node.send('n', 'again'), loop)\nexcept Exception: pass",
-]
-DROPS_ON_LOOP = [
     "agent.node.publish('news', 1)",
     "agent.node.call('other')",
     "agent.node.space().confirm()",
@@ -84,43 +78,47 @@ DROPS_ON_LOOP = [
     "return [agent.node.send('n', word) for word in 'ab']",
 ]
 USES = [
-    "submit(agent.node.send('n', 'hello'), loop).result()",
-    "submit(agent.node.send('n', 'hello'), loop)",
     "return agent.node.send('n', 'hello')",
     "return asyncio.wait_for(agent.node.send('n', 'hello'), 60)",
-    "submit(later(agent.node.send('n', 'hello')), loop)",
-    "kept.append(agent.node.send('n', 'hello'))",
-    "loop.call_soon_threadsafe(loop.create_task, agent.node.send('n', 'hello'))",
-    "agent.node.send('n', 'unwanted').close(); submit(agent.node.send('n', 'hello'), loop)",
+    "kept.append(loop.create_task(later(agent.node.send('n', 'hello'))))",
+    "loop.call_soon(loop.create_task, agent.node.send('n', 'hello'))",
+    "agent.node.send('n', 'unwanted').close(); return agent.node.send('n', 'hello')",
+]
+BLOCKING_CALLS = [
+    "agent.node.send('n', 'hello')",
+    "node = agent.node; in_thread(lambda: node.send('n', 'hello'))",
+    "in_thread(lambda: agent.node.send('n', 'hello'))",
+    "asyncio.run_coroutine_threadsafe; agent.node.send('n', 'hello')",
 ]
 
 
-@pytest.mark.parametrize("body", DROPS)
-async def test_a_capability_that_drops_a_call_fails(shop: Shop, body: str) -> None:
-    shop.agent.capability("work")(shop.plain(body))
+@pytest.mark.parametrize("kind", ["capability", "task"])
+@pytest.mark.parametrize("body", BLOCKING_CALLS)
+async def test_a_function_in_a_thread_gets_no_coroutine_to_drop(shop: Shop, kind: str, body: str) -> None:
+    getattr(shop.agent, kind)("work")(shop.plain(body))
     shop.node.add(shop.agent)
-    with pytest.raises(HandlerFailed, match=NOT_CARRIED_OUT):
-        await shop.node.call("work")
-
-
-@pytest.mark.parametrize("body", USES)
-async def test_a_capability_may_leave_a_call_to_the_loop(shop: Shop, body: str) -> None:
-    shop.agent.capability("work")(shop.plain(body))
-    shop.node.add(shop.agent)
-    await shop.node.call("work")
-    shop.gate.set()
-    await asyncio.gather(*shop.kept)
+    await (shop.node.call("work") if kind == "capability" else await shop.node.submit("work"))
     assert await shop.next_message() == "hello"
 
 
-@pytest.mark.parametrize("kind", ["task", "step", "once"])
-async def test_a_task_or_step_that_drops_a_call_fails_without_repeating_its_effects(shop: Shop, kind: str) -> None:
-    work = shop.plain(f"kept.append('paid')\n{DROPS[0]}")
+@pytest.mark.parametrize("body", USES)
+async def test_a_hook_may_leave_a_call_to_the_loop(shop: Shop, body: str, caplog) -> None:
+    shop.agent.on_start(shop.plain(body), on_loop=True)
+    shop.agent.on_start(shop.gate.set, on_loop=True)
+    shop.node.add(shop.agent)
+    assert await shop.next_message() == "hello"
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("kind", ["step", "once"])
+async def test_a_step_that_drops_a_call_fails_without_repeating_its_effects(shop: Shop, kind: str) -> None:
+    async def work() -> None:
+        await asyncio.to_thread(shop.plain(f"kept.append('paid')\n{DROPS[0]}"))
 
     async def job(ctx: TaskContext) -> None:
         await getattr(ctx, kind)("work", work)
 
-    shop.agent.task("job", retries=2)(work if kind == "task" else job)
+    shop.agent.task("job", retries=2)(job)
     shop.node.add(shop.agent)
     with pytest.raises(TaskFailed, match=NOT_CARRIED_OUT):
         await (await shop.node.submit("job"))
@@ -145,9 +143,9 @@ async def test_an_async_function_fails_if_its_thread_drops_a_call(shop: Shop, st
         await (read() if stream else shop.node.call("work", agent="shop"))
 
 
-@pytest.mark.parametrize(("on_loop", "body"), [(None, DROPS[0]), *((True, body) for body in DROPS_ON_LOOP)])
-async def test_a_hook_that_drops_a_call_fails(shop: Shop, on_loop: bool | None, body: str, caplog) -> None:
-    shop.agent.on_start(shop.plain(body), on_loop=on_loop)
+@pytest.mark.parametrize("body", DROPS)
+async def test_a_hook_that_drops_a_call_fails(shop: Shop, body: str, caplog) -> None:
+    shop.agent.on_start(shop.plain(body), on_loop=True)
     failed = asyncio.Event()
     caplog.handler.addFilter(lambda record: record.levelno < logging.ERROR or failed.set() or True)
     shop.node.add(shop.agent)
@@ -183,9 +181,13 @@ async def test_a_long_function_does_not_keep_its_finished_calls(shop: Shop) -> N
 for _ in range(10):
     call = agent.node.send('n', 'hello')
     kept.append(weakref.ref(call))
-    submit(call, loop).result()
+    asyncio.run_coroutine_threadsafe(call, loop).result()
 return kept[0]() is None
 """
-    shop.agent.capability("work")(shop.plain(body))
+
+    @shop.agent.capability("work")
+    async def work() -> bool:
+        return await asyncio.to_thread(shop.plain(body))
+
     shop.node.add(shop.agent)
     assert await shop.node.call("work")

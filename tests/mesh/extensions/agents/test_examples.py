@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 ROOT = Path(__file__).resolve().parents[4]
-GOSSAMER = [sys.executable, "-m", "gossamer.mesh.cli"]
+GOSSAMER = [sys.executable, "-m", "gossamer"]
 
 
 @pytest.fixture

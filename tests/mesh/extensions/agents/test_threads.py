@@ -226,20 +226,6 @@ async def test_a_plain_function_of_an_agent_runs_in_a_thread_and_can_use_its_nod
         assert thread is not threading.current_thread() and count == 1
 
 
-async def test_a_plain_function_can_pass_a_call_of_its_node_to_the_loop() -> None:
-    agent = Agent("worker")
-    loop = asyncio.get_running_loop()
-
-    @agent.capability("ask")
-    def ask() -> object:
-        return asyncio.run_coroutine_threadsafe(agent.node.request("n", "seven"), loop).result()
-
-    async with a_node() as node:
-        node.on("seven")(lambda request: 7)
-        node.add(agent)
-        assert await node.call("ask") == 7
-
-
 def test_the_first_call_waits_for_plain_starts_and_checks(world: World, mesh) -> None:
     async def add_and_call(agent: Agent) -> object:
         mesh[0].node.add(agent)

@@ -48,7 +48,7 @@ class Sites:
 
     async def run(self, name: str, *words: str) -> str:
         """All that a successful command prints."""
-        command = [sys.executable, "-m", "gossamer.mesh.cli", *words, "--data", self.folder / name]
+        command = [sys.executable, "-m", "gossamer", *words, "--data", self.folder / name]
         home = Nodes(self.folder).home
         done = await asyncio.to_thread(subprocess.run, command, env=home, capture_output=True, encoding="utf-8")
         assert done.returncode == 0, done.stdout + done.stderr

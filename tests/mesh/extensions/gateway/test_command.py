@@ -48,7 +48,7 @@ async def echo(ctx: TaskContext, text: str) -> str:
 def running(home: dict[str, str], *arguments: str) -> Iterator[dict[str, Any]]:
     """What the command says when it is ready; it ends with the block, and well."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "gossamer.mesh.cli", *arguments, "--json"], env=home, text=True, stdin=subprocess.DEVNULL,
+        [sys.executable, "-m", "gossamer", *arguments, "--json"], env=home, text=True, stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
     )  # fmt: skip
     try:

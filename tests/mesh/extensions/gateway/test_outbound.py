@@ -92,6 +92,6 @@ async def test_a_host_of_many_combining_marks_is_refused_before_it_is_parsed(mon
     """``urlsplit`` would normalise it in quadratic time."""
     outbound = Outbound(resolve=resolve)
     assert await outbound.check("https://public.test/" + "é" * 4000) == NAMES["public.test"]
-    monkeypatch.delattr("mesh.extensions.gateway.http.outbound.urlsplit")
+    monkeypatch.delattr("gossamer.mesh.extensions.gateway.http.outbound.urlsplit")
     with pytest.raises(NotAllowed, match="outside of ASCII"):
         await outbound.check("https://a" + "\u0301\u0316" * 30_000 + ".test/")

@@ -131,7 +131,7 @@ async def test_an_executor_asks_the_same_twice_and_makes_a_large_artifact() -> N
 @pytest.mark.slow
 async def test_mcp_asks_one_question_after_the_other(nodes: Nodes, transport: str) -> None:
     nodes.start("ann", *GATEWAYS)
-    stdio = StdioServerParameters(command=sys.executable, args=["-m", "gossamer.mesh.cli", "mcp"], env=nodes.home)
+    stdio = StdioServerParameters(command=sys.executable, args=["-m", "gossamer", "mcp"], env=nodes.home)
     async with Client(nodes.ready["ann"]["mcp"] if transport == "http" else stdio) as client:
         first = next_call(await client.call_tool("order"))
         nodes.show_when(first["task"], lambda task: len(task["questions"]) == 2)

@@ -82,7 +82,7 @@ async def test_json_text_is_read_only_where_no_text_is_allowed(tmp_path: Path, t
         await opened.enter_async_context(node)
         node.add(agent)
         gateway = await opened.enter_async_context(MCPGateway(node))
-        words = ["-m", "gossamer.mesh.cli", "mcp", "--data", str(tmp_path)]
+        words = ["-m", "gossamer", "mcp", "--data", str(tmp_path)]
         command = StdioServerParameters(command=sys.executable, args=words, env=environment())
         client = await opened.enter_async_context(Client(gateway.url if transport == "http" else command))
 

@@ -213,7 +213,7 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
 
     node.add(slow)
     user, errors = User(), tmp_path / "errors"
-    arguments = ["-m", "gossamer.mesh.cli", "mcp", "--data", str(tmp_path)]
+    arguments = ["-m", "gossamer", "mcp", "--data", str(tmp_path)]
     command = StdioServerParameters(command=sys.executable, args=arguments, env=environment())
     async with AsyncExitStack() as opened:
         async with reachable(node):

@@ -233,7 +233,7 @@ def test_a_node_with_rights_on_its_disk_starts_without_importing_agents(tmp_path
     )
     for body in (
         "n.run(lambda n: n.namespace().quota('q').grant(1))",
-        "assert n.space('mesh.quotas').live_keys() and 'mesh.extensions.quotas.quota' not in sys.modules",
+        "assert n.space('mesh.quotas').live_keys() and 'gossamer.mesh.extensions.quotas.quota' not in sys.modules",
     ):
         subprocess.run([sys.executable, "-c", f"{start} {body}"], check=True)
 

@@ -15,7 +15,7 @@ from gossamer.mesh.base.clock_steps import ClockHistory, ClockSteps
 from gossamer.mesh.base.uptime import uptime_ms
 from gossamer.mesh.extensions.tasks.journal.entries import NOTHING, KeySearch, Submitted, decode, encode
 from gossamer.sim import World
-from gossamer.transport import system
+from gossamer.transport import system, system_env
 
 DURATION_S = 120.0
 SLACK_S = 15.0
@@ -201,7 +201,7 @@ def test_the_ttl_of_a_durable_message_and_the_lease_of_its_receiver_keep_their_l
 
 @pytest.mark.parametrize(("suspended_s", "shift_ms"), [(3600.0, 0), (0.0, 3_600_000)])
 def test_a_suspend_is_no_step(monkeypatch: pytest.MonkeyPatch, suspended_s: float, shift_ms: int) -> None:
-    env = object.__new__(system.SystemEnv)
+    env = object.__new__(system_env.SystemEnv)
     began_ms = 1_800_000_000_000
     monkeypatch.setattr(system, "uptime_s", lambda: 10.0)
     steps = ClockSteps(began_ms, uptime_ms(env), ClockHistory())

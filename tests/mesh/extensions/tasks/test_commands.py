@@ -88,7 +88,7 @@ def test_a_drained_node_hands_its_tasks_over(world: World, mesh) -> None:
     assert owner_of(world, task) is not owner and task.state == "scheduled"
     assert world.run(task.result()) != owner.name
     assert 30.0 < world.now - began < 32.0, "the sleep was not begun anew"
-    assert task.status.deaths == 0
+    assert task.status.owner.deaths == 0
 
 
 def test_a_task_stays_with_its_version(world: World, mesh) -> None:

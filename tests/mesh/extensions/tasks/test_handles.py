@@ -111,21 +111,3 @@ def test_a_provisional_result_is_read_again(world: World) -> None:
     task = ended_in_a_minority(world, ["n1", "n2", "n3"])
     world.run_for(15.0)
     assert world.run(task.result()) == "yes"
-
-
-def test_a_status_has_the_fields_that_were_public_before_others_were_marked_internal(world: World) -> None:
-    def define(agent: Agent) -> None:
-        @agent.task("order")
-        async def order(ctx: TaskContext) -> str:
-            await ctx.once("pay", lambda: 5)
-            return await ctx.ask("address")
-
-    (node,) = start(world, 1, define)
-    task = submit(world, node, "order")
-    world.run_until(lambda: task.question == "address")
-    world.run(task.answer("here"))
-    world.run(task.result())
-    known = task.known
-    assert (known.task.name, known.begun, list(known.questions)) == ("order", {"pay"}, ["address"])
-    assert (known.deaths, known.wishes, known.left) == (0, 0, "")
-    assert (known.epoch, known.starts, known.steps) == ((1, str(node.node.id)), 1, {"pay": 5, "address": "here"})

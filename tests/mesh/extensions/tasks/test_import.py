@@ -9,10 +9,10 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from gossamer import AlreadyAnswered, KeepersUnreachable, TaskCanceled, TaskFailed, UnknownTask
-from gossamer.mesh.compat.format_2.records import read_entry
 from gossamer.mesh.extensions.blobs.wire import FENCED, Line
 from gossamer.mesh.extensions.tasks.journal.operation_names import EMPTY_NAME
 from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.migrations.format_2.records import read_entry
 from gossamer.sim import SimNode, World
 from tests.mesh.extensions.tasks.support import WITHIN_S, Shop, events_named, start, step_until, submit
 from tests.mesh.test_outdated import WAY, use_releases

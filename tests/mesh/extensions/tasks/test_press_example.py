@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 ROOT = Path(__file__).resolve().parents[4]
-GOSSAMER = [sys.executable, "-m", "gossamer.mesh.cli"]
+GOSSAMER = [sys.executable, "-m", "gossamer"]
 
 
 def read_until(process: subprocess.Popen[str], wanted: str) -> str:

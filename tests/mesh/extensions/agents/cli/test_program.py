@@ -82,24 +82,8 @@ def test_what_is_wrong_with_it_is_said(tmp_path, monkeypatch, name: str, said: s
 @pytest.mark.parametrize("cycle", ["from bakery import NAME", "import bakery; bakery.NAME"])
 def test_a_file_may_be_in_an_import_cycle_like_a_script(project, cycle: str) -> None:
     (project / "bakery_oven.py").write_text(cycle)
-    (project / "bakery.py").write_text("import bakery_oven, mesh\nNAME = 'baker'\nagent = mesh.Agent(NAME)")
+    (project / "bakery.py").write_text("import bakery_oven, gossamer\nNAME = 'baker'\nagent = gossamer.Agent(NAME)")
     assert [each.name for each in agents_in(Path("bakery.py"))] == ["baker"]
-
-
-PICKLING = """
-import pickle
-from gossamer import Agent
-class Order: ...
-assert pickle.loads(b"cagent_bakery_app\\nOrder\\n.") is Order
-agent = Agent("baker")
-"""
-
-
-@pytest.mark.parametrize("file", ["bakery_app.py", "bakery/bakery_app.py"])
-def test_pickles_of_release_0_2_find_their_classes(project, file: str) -> None:
-    (project / "bakery").mkdir()
-    (project / file).write_text(PICKLING)
-    assert [agent.name for agent in agents_in(Path(file))] == ["baker"]
 
 
 def test_the_former_name_of_a_file_hides_no_module(project) -> None:

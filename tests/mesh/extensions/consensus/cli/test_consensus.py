@@ -76,7 +76,7 @@ def test_the_command_ends_when_its_holder_is_frozen(mesh: Nodes) -> None:
 def test_the_command_has_the_terminal_and_gets_ctrl_c(mesh: Nodes) -> None:
     ours, theirs = pty.openpty()
     script = "trap 'exit 4' INT; read word; sh -c \"echo got $word; exec sleep 3600\""
-    words = [sys.executable, "-m", "gossamer.mesh.cli", "lock", "c", "--", "sh", "-c", script]
+    words = [sys.executable, "-m", "gossamer", "lock", "c", "--", "sh", "-c", script]
 
     def log_in() -> None:
         os.login_tty(theirs)
@@ -92,7 +92,7 @@ def test_the_command_has_the_terminal_and_gets_ctrl_c(mesh: Nodes) -> None:
 
 @pytest.mark.slow
 def test_the_command_has_its_own_environment_and_exit_code(mesh: Nodes) -> None:
-    words = [sys.executable, "-m", "gossamer.mesh.cli", "lock", "d", "sh", "-c", "echo ${LC_CTYPE-none}; exit 7"]
+    words = [sys.executable, "-m", "gossamer", "lock", "d", "sh", "-c", "echo ${LC_CTYPE-none}; exit 7"]
     done = subprocess.run(
         words, env={key: each for key, each in mesh.home.items() if not key.startswith(("LC_", "LANG"))},
         preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN), capture_output=True, check=False,

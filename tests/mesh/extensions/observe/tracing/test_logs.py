@@ -195,7 +195,7 @@ with click.Context(click.Command("run")):
 @pytest.mark.slow
 @pytest.mark.parametrize("format", ["text", "json"])
 def test_each_line_of_a_process_appears_once(format: str) -> None:
-    patient = "import mesh.cli.output.thread as it; it.WAIT_S = 3600.0"
+    patient = "import gossamer.mesh.cli.output.thread as it; it.WAIT_S = 3600.0"
     command = [sys.executable, "-W", "ignore", "-c", patient + PROCESS, format]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stderr.splitlines()
     marks = ["<early>", "<library>", "<queued>", "<configured>", "<child>", "<thread>", "<last>"]
