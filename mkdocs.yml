@@ -46,11 +46,9 @@ plugins:
         python:
           paths: [.]
           options:
-            preload_modules: [crdt, mesh, sim]
             extensions:
               - docs/hooks/attributes.py:TupleAttributes
               - docs/hooks/attributes.py:InternalMembers
-              - docs/hooks/attributes.py:OldNames
             docstring_style: null
             filters: ["!^_", "^__(await|aiter|aenter|enter)__$"]
             inherited_members: true

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import runpy
 from pathlib import Path
 
 from gossamer import Node
-from gossamer.crdt.compat import Renamed
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("crdt", "gossamer", "mesh", "sim", "transport")
@@ -20,8 +18,7 @@ def test_the_table_of_topics_has_each_public_member_of_node_once() -> None:
     listed = [name for members in topics.values() for name in members.split()]
     node = Node()  # an instance, so that attributes count too
     public = [name for name in dir(node) if not name.startswith("_")]
-    current = [name for name in public if not isinstance(inspect.getattr_static(node, name), Renamed)]
-    assert sorted(listed) == current
+    assert sorted(listed) == public
 
 
 def test_no_wrapped_line_of_a_docstring_begins_like_an_item_of_a_list() -> None:

@@ -31,12 +31,3 @@ class InternalMembers(griffe.Extension):
             if name not in cls.members:
                 raise LookupError(f"the docstring of {cls.path} lists {name!r} as internal, but it has no such member")
             cls.del_member(name)
-
-
-class OldNames(griffe.Extension):
-    """Leaves out the deprecated names of members. ``docs/reference/changes.md`` lists them."""
-
-    def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
-        for name, member in list(cls.members.items()):
-            if isinstance(member, griffe.Attribute) and str(member.value).startswith("Renamed("):
-                cls.del_member(name)

@@ -22,6 +22,7 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 import gossamer
+from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.base.setting_names import variable_of
 from gossamer.mesh.cli.config.settings import setting_keys
 from gossamer.mesh.extensions.agents.cli.commands import run
@@ -32,7 +33,6 @@ from gossamer.sim import World
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.dask", "gossamer.yjs")
 # Importing these needs Dask, which the site does not install. mkdocstrings only reads their source.
 NOT_IMPORTED = {"MeshCluster"}
-PACKAGES = ("crdt", "mesh", "sim", "transport")
 PLACEHOLDER = re.compile(r"^\*`make docs` generates .*$", re.M)
 
 # The title of each page, and the class that comes first on it.
@@ -139,7 +139,7 @@ def public_names() -> list[Public]:
 
 
 def _listed_names(module: Any) -> list[str]:
-    """``__all__`` as it is written. At run time it also has deprecated names."""
+    """``__all__`` as it is written. At run time it lacks the names of extras that are not installed."""
     path = Path(module.__file__)
     stub = path.with_suffix(".pyi")
     source = (stub if stub.exists() else path).read_text(encoding="utf-8")
@@ -182,6 +182,14 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     if count != 1:
         raise LookupError(f"{page.file.src_uri} needs one line that matches {PLACEHOLDER.pattern}")
     return markdown
+
+
+def on_page_content(_html: str, page: Any, config: Any, **_: Any) -> None:
+    """Let annotations link to a class by its defining module, also if a stub describes it, as for ``Agent``."""
+    for each in names_on(page.file.src_uri.removeprefix("reference/").removesuffix(".md")):
+        if inspect.isclass(each.value) and is_own_code(each.value.__module__):  # ``Value`` is ``typing.Any``
+            defined_as = f"{each.value.__module__}.{each.value.__qualname__}"
+            config.plugins["autorefs"].register_anchor(page, defined_as, each.path, primary=False)
 
 
 def _differences_from_linux() -> Iterator[str]:
@@ -246,7 +254,7 @@ def _can_be_made(cls: Any) -> bool:
     types = {word for each in required for word in re.findall(r"\b[A-Z]\w+", str(each.annotation))}
     types -= {"None", *(each.name for each in public_names())}
     scope = cls.__init__.__globals__  # it lacks our types that are imported for annotations only
-    return not any(getattr(scope.get(each, cls), "__module__", "").startswith(PACKAGES) for each in types)
+    return not any(is_own_code(getattr(scope.get(each, cls), "__module__", None)) for each in types)
 
 
 # -- settings ----------------------------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """A hook of MkDocs that begins the reference of ``Node`` with a table of its members by topic.
 
-``tests/test_docs.py`` checks that the table has each public member once.
+``tests/test_reference.py`` checks that the table has each public member once.
 """
 
 from __future__ import annotations
