@@ -176,7 +176,6 @@ nav:
       - Dependencies: reference/dependencies.md
       - Wire format: reference/wire-format.md
       - Glossary: reference/glossary.md
-      - Changes in behaviour: reference/changes.md
   - Contributing:
       - Contributing: contributing.md
       - Architecture: architecture.md

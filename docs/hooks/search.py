@@ -14,7 +14,6 @@ LISTS = {
     "concepts/bugs-found.md",
     "contributing.md",
     "design.md",
-    "reference/changes.md",
     "reference/commands.md",
     "reference/errors.md",
     "reference/wire-format.md",
