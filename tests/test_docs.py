@@ -30,6 +30,7 @@ ROOT = Path(__file__).resolve().parent.parent
 BLOCK = re.compile(r"```(python|console)\n(.*?)```", re.S)
 PAGES = [ROOT / "README.md", ROOT / "examples/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PAGE_PATH = re.compile(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+PACKAGES = ("gossamer", "crdt", "mesh", "sim", "transport")  # the last four can be imported only in a checkout
 COLUMNS_MAX = 100  # what docs/theme/extra.css fits into a window of 1,280 pixels
 NUMBER = re.compile(r"(?P<line>\.py:\d+)|\d+(\.\d+)?")
 
@@ -53,7 +54,7 @@ def environment() -> dict[str, str]:
 
 def told(command: str, cwd: Path) -> tuple[int, str]:
     """Its exit code and all that it printed."""
-    program = {"gossamer": ["-m", "gossamer"], "pytest": ["-m", "pytest", "-p", "sim.pytest_plugin", "-q"]}
+    program = {"gossamer": ["-m", "gossamer"], "pytest": ["-m", "pytest", "-p", "gossamer.pytest_plugin", "-q"]}
     name, *arguments = command.split()
     done = subprocess.run(
         [sys.executable, *program[name], *arguments], cwd=cwd, env=environment(), capture_output=True, text=True,
@@ -174,15 +175,23 @@ def test_pages_import_only_public_names() -> None:
 
 
 def test_pages_name_no_internal_module_and_no_old_call() -> None:
-    """Also outside of code blocks. ``node.map(key)`` is the shared map; with more arguments it is ``call_each``."""
+    """Also outside of code blocks. ``node.map`` takes only a key; the call with items is ``call_each``."""
     old = re.compile(r"node\.map(`|\([^()]*,)|await node\.map|\b(from|in) `(mesh|sim|crdt)`")
-    dotted = re.compile(r"`((?:mesh|sim|crdt|transport)(?:\.\w+)+)")
+    dotted = re.compile(r"`((?:mesh|sim|crdt|transport|gossamer\.mesh|gossamer\.transport)(?:\.\w+)+)")
     wrong = []
     for page in PAGES:
         if page.name not in {"architecture.md", "wire-format.md"}:
-            text = page.read_text(encoding="utf-8").partition("\n## Old names\n")[0]
+            text = page.read_text(encoding="utf-8")
             wrong += [f"{page.name}: {each[0]}" for each in old.finditer(text)]
             wrong += [f"{page.name}: {each}" for each in dotted.findall(text) if each != "mesh.secret"]
+    assert not wrong, wrong
+
+
+def test_pages_run_no_module_by_the_name_of_its_folder() -> None:
+    """Such a command works in a checkout, but not where gossamer is installed."""
+    command = re.compile(r"(?:-m|-p|--pyargs) (?:crdt|mesh|sim|transport)\.[\w.]+")
+    pages = (*PAGES, ROOT / "CONTRIBUTING.md")
+    wrong = [f"{page.name}: {found}" for page in pages for found in command.findall(page.read_text(encoding="utf-8"))]
     assert not wrong, wrong
 
 
@@ -192,7 +201,7 @@ def test_the_map_of_the_code_names_what_is_there() -> None:
         re.findall(r"`((?:crdt|transport|mesh|sim|tests)/[\w./]*)`", (ROOT / "docs/architecture.md").read_text())
     )
     assert [path for path in sorted(named) if not (ROOT / path).exists()] == []
-    folders = [each.parent for each in ROOT.glob("mesh/*/__init__.py") if not each.parent.is_symlink()]
+    folders = [each.parent for each in ROOT.glob("mesh/*/__init__.py")]
     assert {f"{each.relative_to(ROOT)}/" for each in folders} | {"crdt/", "transport/", "sim/"} <= named
     drawing = (ROOT / "docs/architecture.md").read_text(encoding="utf-8").split("```")[1]
     assert {each.parent.name for each in ROOT.glob("mesh/extensions/*/__init__.py")} <= {*drawing.split()}
