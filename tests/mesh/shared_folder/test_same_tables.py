@@ -71,12 +71,13 @@ def client(tmp_path):
         yield client
 
 
-def test_an_empty_table_is_true_hashable_and_equal_only_to_itself_and_to_a_dict(client):
+def test_an_empty_table_is_false_hashable_and_equal_only_to_itself_and_to_a_dict(client):
     notes = client.table("notes", Note)
-    assert notes and len(notes) == 0
+    assert not notes and len(notes) == 0
     assert {notes: 1}[notes] == 1
     assert notes == {} and notes == notes and notes != client.table("notes", Note)
-    assert Client("127.0.0.1:1").blocking().table("notes", Note) != {}  # without node=, it does not even connect
+    notes.add(Note("tea"))
+    assert notes
 
 
 def test_iterators_and_functions_of_the_program_may_use_the_client(client):
