@@ -109,7 +109,7 @@ def test_a_command_that_writes_through_a_node_imports_no_heavy_module(call: str,
         assert len(node.map("sales")) == 1
     assert "gossamer.mesh.client" in loaded
     assert not HEAVY_FOR_CLIENTS.intersection(loaded)
-    assert ("aiohttp" in loaded) == ("address" in call)
+    assert "aiohttp.web" not in loaded  # a client never listens
 
 
 STANDBY = """

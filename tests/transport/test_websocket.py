@@ -12,8 +12,8 @@ import sys
 
 import pytest
 
-from gossamer.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed
-from gossamer.transport.network.certificate import client_context
+from gossamer.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
+from gossamer.transport.network.certificate import client_context, server_context
 from gossamer.transport.network.conduit import WebSocketConduit
 from tests import inside
 from tests.transport.sockets import WAIT_S, End, Net, Proxy
@@ -186,6 +186,71 @@ async def test_a_cut_socket_is_noticed_by_both(net: Net) -> None:
     await other.until(lambda: other.closed)
     assert one.closed == ["pulled"]
     assert other.closed == ["connection lost"]
+
+
+async def test_messages_pass_at_the_limits_of_each_encoding_of_their_size(net: Net) -> None:
+    one, other = await net.open(await net.listen())
+    sent = [os.urandom(size) for size in (0, 125, 126, 127, 65_535, 65_536, MESSAGE_BYTES_MAX)]
+    for message in sent:
+        one.conduit.send(message)
+        other.conduit.send(message)
+    await one.until(lambda: len(one.messages) == len(sent))
+    await other.until(lambda: len(other.messages) == len(sent))
+    assert one.messages == other.messages == sent
+
+
+@pytest.mark.parametrize(
+    ("method", "payload", "reason"),
+    [
+        ("send_str", "hello", "violation"),
+        ("ping", b"", "violation"),
+        ("send_bytes", bytes(MESSAGE_BYTES_MAX + 1), "exceeds"),
+    ],
+    ids=["text", "ping", "too large"],
+)
+async def test_what_nodes_do_not_send_ends_the_dialers_conduit(
+    net: Net, method: str, payload: object, reason: str
+) -> None:
+    one, other = await net.open(await net.listen())
+    await getattr(inside.socket(other.conduit), method)(payload)
+    await one.until(lambda: one.closed)
+    assert reason in one.closed[0]
+    assert not one.messages
+
+
+async def test_the_dialer_notices_a_lost_connection(net: Net) -> None:
+    one, other = await net.open(await net.listen())
+    inside.transport(other.conduit).abort()
+    await one.until(lambda: one.closed)
+    assert one.closed == ["connection lost"]
+
+
+@pytest.mark.parametrize(
+    ("has_tls", "answer", "fault"),
+    [
+        (False, None, DialFault.REFUSED),
+        (False, b"HTTP/1.1 400 Bad Request\r\n\r\n", DialFault.TLS),
+        (True, b"HTTP/1.1 503 Full\r\nContent-Length: 0\r\n\r\n", DialFault.UNREACHABLE),
+        (True, b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", DialFault.REFUSED),
+        (True, b"HTTP/1.1 101 Switching Protocols\r\n\r\n", DialFault.REFUSED),
+        (True, b"", DialFault.UNREACHABLE),
+    ],
+    ids=["nothing listens", "no TLS", "full", "a web server", "no WebSocket", "hangs up"],
+)
+async def test_a_failed_dial_is_classified(net: Net, has_tls: bool, answer: bytes | None, fault: DialFault) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1 << 16)
+        writer.write(answer or b"")
+        writer.close()
+
+    context, _ = server_context()
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context if has_tls else None) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        if answer is None:
+            server.close()
+        failed = await net.dial(address)
+    assert isinstance(failed, DialFailed)
+    assert failed.fault == fault
 
 
 async def test_an_abort_before_it_ran_still_tells(net: Net) -> None:

@@ -1,27 +1,30 @@
 """One open WebSocket as a raw connection (``Conduit``) for a link. ``websocket.py`` opens and accepts them.
 
-A subclass parses and frames the messages: that in ``aiohttp_conduit.py``, or for a local client that in
-``loopback.py``. The conduit stands between the parser and the socket, as the socket's protocol, because a link must
-know two things that aiohttp does not report: that a part of a message has arrived, and that the socket is full.
+aiohttp parses and frames all messages. The conduit stands between it and the socket, as the socket's protocol, because
+a link must know two things that aiohttp does not report: that a part of a message has arrived, and that the socket
+is full.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Generic, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 from weakref import WeakKeyDictionary
+
+from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSCloseCode, WSMessage, WSMsgType
 
 from gossamer.transport.address import is_public
 from gossamer.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, ignore
+from gossamer.transport.network.aiohttp_internals import send_now
 from gossamer.transport.network.sockets import abort
 from gossamer.transport.tasks import resolve_if_pending, start_later
 
-M = TypeVar("M")  # a message, as the parser returns it
+if TYPE_CHECKING:
+    from aiohttp.web import WebSocketResponse
 
 PATH = "/gossamer/1"
 CLOSE_S = 1.0  # guess: how long an orderly close may take before the socket is aborted
@@ -33,16 +36,11 @@ SLICE_S = 0.002
 READ_BYTES = 256 << 10  # decrypted at a time; asyncio reads as much from the socket
 _REASON_BYTES_MAX = 120  # RFC 6455 5.5: a control frame carries 125 bytes, two of them the code
 
-# The opcodes that nodes send (RFC 6455 5.2), and the code of a normal close (7.4.1).
-BINARY = 0x2
-CLOSE = 0x8
-_NORMAL_CLOSURE = 1000
-
 # The conduits of a loop share one buffer, since the TLS layer fills it and hands it over in one step.
 _read_buffers = WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview]()
 
 
-class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
+class WebSocketConduit(asyncio.BufferedProtocol):
     """A ``transport.base.Conduit`` over a WebSocket. ``on_opened`` is called once its owner has accepted the handshake.
 
     Bytes count as backlog until the TLS layer has passed them to the socket. Behind that, asyncio's buffer (64 KiB) and
@@ -50,8 +48,9 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
     """
 
     def __init__(
-        self, transport: asyncio.Transport, *, remote: str, binding: bytes, on_opened: Callable[[], None] | None = None
-    ) -> None:
+        self, socket: ClientWebSocketResponse | WebSocketResponse, transport: asyncio.Transport, *, remote: str,
+        binding: bytes, on_opened: Callable[[], None] | None = None,
+    ) -> None:  # fmt: skip
         self.remote = remote
         self.binding = binding
         self.is_linked = False
@@ -61,6 +60,7 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
         self.on_drained: Callable[[], None] = ignore
         self.on_close: Callable[[str], None] = ignore
         self._loop = asyncio.get_running_loop()
+        self._socket = socket
         self._transport = transport
         if self._loop not in _read_buffers:
             _read_buffers[self._loop] = memoryview(bytearray(READ_BYTES))
@@ -69,7 +69,7 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
         self._on_opened = on_opened
         self._opening_left = OPENING_MESSAGES
         self._context = copy_context()  # the socket's own is that of the code which last resumed it
-        self._queue: deque[tuple[bytes, int]] = deque()  # waits while the socket is full
+        self._queue: deque[tuple[bytes, WSMsgType]] = deque()  # waits while the socket is full
         self._queued_bytes = 0
         self._is_full = False
         self._reason: str | None = None  # why its owner has closed it
@@ -78,7 +78,7 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
         if transport.is_closing():
             self._end("connection lost")
         else:
-            self._parser = cast(asyncio.Protocol, transport.get_protocol())
+            self._aiohttp = cast(asyncio.Protocol, transport.get_protocol())
             transport.set_protocol(self)
             transport.set_write_buffer_limits(high=1, low=0)  # full from the first byte that TLS cannot pass on
 
@@ -99,13 +99,13 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
         if len(message) > MESSAGE_BYTES_MAX:
             raise ValueError(f"a message must be at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
         if self._reason is None:
-            self._send(message, BINARY)
+            self._send(message, WSMsgType.BINARY)
 
     def close(self, reason: str = "closed") -> None:
         """End it once the peer has confirmed the close, or after ``CLOSE_S``. A second call does nothing."""
         if self._reason is None and not self._ended.done():
             self._reason = reason
-            self._send_close(reason)
+            self._send_close(WSCloseCode.OK, reason)
             patience_s = CLOSE_S if self._on_opened is None else STRANGER_CLOSE_S
             self._close_timer = self._loop.call_later(patience_s, self.abort, reason)
 
@@ -127,10 +127,8 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
                 self.on_close(self._reason or reason)
                 self.on_message = self.on_part = self.on_drained = self.on_close = ignore
                 await asyncio.wait([reader])
-                await self._release()
-
-    async def _release(self) -> None:
-        """Free what the parser holds, after the end."""
+                if isinstance(self._socket, ClientWebSocketResponse):
+                    await self._socket.close()  # else aiohttp warns of a leak
 
     def _end(self, reason: str) -> None:
         resolve_if_pending(self._ended, reason)
@@ -161,18 +159,18 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._parser.data_received(self._buffer[:nbytes].tobytes())
+        self._aiohttp.data_received(self._buffer[:nbytes].tobytes())
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._parser.connection_lost(error)  # that ends its queue, behind the messages that are still in it
+        self._aiohttp.connection_lost(error)  # that ends its queue, behind the messages that are still in it
 
     async def _read(self) -> None:
-        """Pass each message to the owner. While this pauses, the parser fills its queue, and then stops reading."""
+        """Pass each message to the owner. While this pauses, aiohttp fills its queue, and then stops reading."""
         rested_at = 0.0  # by then, other work has had as much time as this peer's messages
         while not self._ended.done():
             try:
-                message = await self._receive()
-            except TimeoutError:  # a TCP timeout; the parser returns all other errors as messages
+                message = await self._socket.receive()
+            except TimeoutError:  # a TCP timeout; aiohttp returns all other errors as messages
                 self._end("connection lost")
             if self._ended.done():
                 return
@@ -184,27 +182,26 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
             if rested_at - now > SLICE_S:
                 await asyncio.sleep(rested_at - now)
 
-    @abstractmethod
-    async def _receive(self) -> M:
-        """Return the next message from the parser."""
-
-    @abstractmethod
-    def _on_parsed(self, message: M) -> None:
-        """Pass ``message`` to ``_on_binary`` or ``_on_close_frame``, or end the conduit."""
-
-    def _on_binary(self, payload: bytes) -> None:
-        if self._reason is None:
-            self.on_message(payload)
-        if self._on_opened is not None and self._reason is None:
-            self._opening_left -= 1
-            if not self._opening_left:
-                self._on_opened()
-                self._on_opened = None
-
-    def _on_close_frame(self, reason: str) -> None:
-        if self._reason is None:
-            self._send_close()
-        self._end(CLOSED_BY_PEER + printable(reason))
+    def _on_parsed(self, message: WSMessage) -> None:
+        if message.type is WSMsgType.BINARY:
+            if self._reason is None:
+                self.on_message(message.data)
+            if self._on_opened is not None and self._reason is None:
+                self._opening_left -= 1
+                if not self._opening_left:
+                    self._on_opened()
+                    self._on_opened = None
+        elif message.type is WSMsgType.CLOSE:
+            if self._reason is None:
+                self._send_close(WSCloseCode.OK)
+            self._end(CLOSED_BY_PEER + printable(message.extra or ""))
+        elif isinstance(message.data, WebSocketError):
+            self._end(f"broken: {printable(str(message.data))}")
+        elif message.type in (WSMsgType.CLOSING, WSMsgType.CLOSED, WSMsgType.ERROR):
+            self._end("connection lost")
+        else:
+            # No node sends text, ping or pong. To answer a ping would make reading depend on writing.
+            self._end(f"protocol violation: unexpected {message.type.name.lower()} message")
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
@@ -217,27 +214,29 @@ class WebSocketConduit(asyncio.BufferedProtocol, ABC, Generic[M]):
 
     def _drain(self) -> None:
         while self._queue and not self._is_full:
-            payload, opcode = self._queue.popleft()
+            payload, kind = self._queue.popleft()
             self._queued_bytes -= len(payload)
-            self._write(payload, opcode)
+            self._write(payload, kind)
         if not self._is_full and self._reason is None:
             self.on_drained()
 
-    def _send_close(self, reason: str = "") -> None:
-        self._send(_NORMAL_CLOSURE.to_bytes(2) + reason.encode()[:_REASON_BYTES_MAX], CLOSE)
+    def _send_close(self, code: int, reason: str = "") -> None:
+        self._send(code.to_bytes(2) + reason.encode()[:_REASON_BYTES_MAX], WSMsgType.CLOSE)
 
-    def _send(self, payload: bytes, opcode: int) -> None:
+    def _send(self, payload: bytes, kind: WSMsgType) -> None:
         if self._ended.done():
             return
         if self._is_full or self._queue:
-            self._queue.append((payload, opcode))
+            self._queue.append((payload, kind))
             self._queued_bytes += len(payload)
         else:
-            self._write(payload, opcode)
+            self._write(payload, kind)
 
-    @abstractmethod
-    def _write(self, payload: bytes, opcode: int) -> None:
-        """Write one frame to the transport, without waiting."""
+    def _write(self, payload: bytes, kind: WSMsgType) -> None:
+        try:
+            send_now(self._socket, payload, kind)
+        except (OSError, ClientError):
+            abort(self._transport)  # ``connection_lost`` follows, and an unread message may have the reason
 
 
 def printable(text: str) -> str:

@@ -22,9 +22,8 @@ from aiohttp.web_ws import WebSocketResponse
 
 from gossamer.transport.address import is_loopback, join_address
 from gossamer.transport.base import MESSAGE_BYTES_MAX
-from gossamer.transport.network.aiohttp_conduit import AiohttpConduit
 from gossamer.transport.network.aiohttp_internals import has_paused_reading
-from gossamer.transport.network.conduit import CLOSE_S, PATH
+from gossamer.transport.network.conduit import CLOSE_S, PATH, WebSocketConduit
 from gossamer.transport.network.connection_limits import UPGRADE_S, Acceptor
 from gossamer.transport.network.interfaces import Interface, Interfaces, reachable_hosts
 from gossamer.transport.network.sockets import clamp_window
@@ -42,7 +41,7 @@ class WebSocketListener:
 
     def __init__(
         self, listeners: list[socket.socket], context: ssl.SSLContext, binding: bytes, *, interfaces: Interfaces,
-        serve: Callable[[AiohttpConduit], Awaitable[None]], free_slot: Callable[[], bool],
+        serve: Callable[[WebSocketConduit], Awaitable[None]], free_slot: Callable[[], bool],
     ) -> None:  # fmt: skip
         self._bound = [listener.getsockname()[:2] for listener in listeners]  # host and port
         self._binding = binding  # the hash of this node's certificate
@@ -50,7 +49,7 @@ class WebSocketListener:
         self._known: Sequence[Interface] = ()  # the interfaces as last read
         self._serve_conduit = serve  # runs an accepted conduit until it ends
         self._free_slot = free_slot  # aborts a conduit that is closing anyway; returns False if there is none
-        self._open: set[AiohttpConduit] = set()
+        self._open: set[WebSocketConduit] = set()
         self._server = server = _Server(self._serve)
         self._acceptor = server.acceptor = Acceptor(listeners, context, server)
 
@@ -107,7 +106,7 @@ class WebSocketListener:
         await upgrade.prepare(request)
         self._acceptor.admitted(request.protocol)
         peer = transport.get_extra_info("peername")
-        conduit = AiohttpConduit(
+        conduit = WebSocketConduit(
             upgrade, transport, remote=_address_text(peer), binding=self._binding,
             on_opened=request.protocol.open_up,
         )  # fmt: skip

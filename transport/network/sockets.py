@@ -6,14 +6,11 @@ import asyncio
 import contextlib
 import errno
 import socket
-from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Sequence
 
 from gossamer.transport.network.host_names import NAMES, HostAddress, HostResolver
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system.network import allow_restart
-
-SocketFactory: TypeAlias = Callable[[tuple[Any, ...]], socket.socket]  # takes a row of ``getaddrinfo``
 
 BACKLOG = 256  # connections that wait in the kernel to be accepted
 UNSENT_BYTES = 256 << 10  # in the kernel's send queue: enough to fill a LAN, but little for a control frame to wait for

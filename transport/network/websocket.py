@@ -14,51 +14,47 @@ from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
+from yarl import URL
 
 from gossamer.transport.address import ALL_INTERFACES, split_address
-from gossamer.transport.base import SECOND, Conduit, DialFailed, DialFault
-from gossamer.transport.network.certificate import server_context
-from gossamer.transport.network.conduit import CLOSE_S, PATH, WebSocketConduit
-from gossamer.transport.network.dial_errors import DialError, describe
+from gossamer.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
+from gossamer.transport.errors import NO_NODE, UNKNOWN_NAME
+from gossamer.transport.network.aiohttp_internals import Connector, transport_of
+from gossamer.transport.network.certificate import binding_of, client_context, server_context
+from gossamer.transport.network.conduit import CLOSE_S, PATH, WebSocketConduit, printable
 from gossamer.transport.network.host_names import NAMES, HostResolver
 from gossamer.transport.network.interfaces import Interfaces, system_interfaces
-from gossamer.transport.network.loopback import can_dial, open_loopback
-from gossamer.transport.network.sockets import open_listeners
+from gossamer.transport.network.sockets import open_listeners, tune_socket
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system.network import close_quietly
 from gossamer.transport.tasks import start_later
 from gossamer.transport.timeouts import Countdown
 
 if TYPE_CHECKING:
-    from gossamer.transport.network.aiohttp_dialer import AiohttpDialer
     from gossamer.transport.network.listener import WebSocketListener
 
 _SOCKETS: ContextVar[list[socket.socket]] = ContextVar("gossamer.dial_sockets")  # that the current dial has created
 
 
 class WebSocketTransport:
-    """``transport.base.Transport`` over ``wss``. Make and close it on one running loop.
+    """``transport.base.Transport`` over ``wss``. Make and close it on one running loop."""
 
-    One that ``is_local`` dials loopback addresses without aiohttp, and imports that only if it needs it.
-    """
-
-    def __init__(
-        self, *, interfaces: Interfaces = system_interfaces, names: HostResolver = NAMES, is_local: bool = False
-    ) -> None:
+    def __init__(self, *, interfaces: Interfaces = system_interfaces, names: HostResolver = NAMES) -> None:
         self.interfaces = interfaces
         self._names = names
         self._loop = asyncio.get_running_loop()
         self._listeners: list[WebSocketListener] = []  # closed ones too, while conduits they accepted may live
-        self._conduits: dict[WebSocketConduit[Any], None] = {}
+        self._conduits: dict[WebSocketConduit, None] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._is_local = is_local
-        self._dialer: AiohttpDialer | None = None
+        self._session: aiohttp.ClientSession | None = None
+        self._connector: Connector  # there is one when there is a session
         self._context: tuple[ssl.SSLContext, bytes] | None = None
         self._closed = False
         self._abandoned = False
-        if not is_local:
-            self._aiohttp()  # now, so that the import does not count towards the timeout of a dial
 
     async def listen(self, address: str, on_conduit: Callable[[Conduit], None]) -> WebSocketListener:
         """Accept connections at ``HOST:PORT``. With port 0, the system chooses a free one.
@@ -115,16 +111,18 @@ class WebSocketTransport:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for listener in self._listeners:
             await listener.finish()
-        if self._dialer is not None:
-            await self._dialer.close()
+        if self._session is not None:
+            await self._connector.finish()
+            await self._session.close()
+            self._session = None
 
     def abandon(self) -> None:
         """Stop dialling, without closing anything. This is for a forked process, and for a loop that is closed."""
         self._abandoned = True
-        if self._dialer is not None:
-            self._dialer.abandon()
+        if self._session is not None:
+            self._session.detach()  # else aiohttp complains that it was not closed
 
-    async def _serve(self, on_conduit: Callable[[Conduit], None], conduit: WebSocketConduit[Any]) -> None:
+    async def _serve(self, on_conduit: Callable[[Conduit], None], conduit: WebSocketConduit) -> None:
         """Pass an accepted conduit to its owner, and run it until it closes."""
         if self._closed:
             conduit.close("shutting down")
@@ -139,7 +137,7 @@ class WebSocketTransport:
             ending.abort("closed")
         return ending is not None
 
-    def _run(self, conduit: WebSocketConduit[Any]) -> asyncio.Task[None]:
+    def _run(self, conduit: WebSocketConduit) -> asyncio.Task[None]:
         self._conduits[conduit] = None
         task = self._spawn(conduit.run(), f"conduit {conduit.remote}")
         task.add_done_callback(lambda _: self._conduits.pop(conduit, None))
@@ -179,7 +177,7 @@ class WebSocketTransport:
                     conduit = await self._open(address, host, port)
                 finally:
                     timer.cancel()
-        except (OSError, DialError, ValueError) as failed:  # TimeoutError is an OSError
+        except (OSError, aiohttp.ClientError, ValueError) as failed:  # TimeoutError is an OSError
             fault, detail = _fault_of(failed)
             dial.done = True
             on_done(DialFailed(address, fault, detail, was_accepted))
@@ -190,19 +188,58 @@ class WebSocketTransport:
         finally:  # even if ``on_done`` raises, since nothing else would close the conduit
             self._run(conduit)
 
-    async def _open(self, address: str, host: str, port: int) -> WebSocketConduit[Any]:
-        if self._is_local and can_dial(host):
-            conduit = await open_loopback(address, host, port, _socket_for)
-            if conduit is not None:
-                return conduit
-        return await self._aiohttp().open(address, host, port, PATH)
+    async def _open(self, address: str, host: str, port: int) -> WebSocketConduit:
+        socket_ = await self._client().ws_connect(
+            URL.build(scheme="wss", host=host, port=port, path=PATH),
+            timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S),
+            autoclose=False,
+            autoping=False,
+            compress=0,
+            max_msg_size=MESSAGE_BYTES_MAX + 1,
+        )
+        transport = transport_of(socket_)
+        certificate = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        tune_socket(transport.get_extra_info("socket"))
+        return WebSocketConduit(socket_, transport, remote=address, binding=binding_of(certificate))
 
-    def _aiohttp(self) -> AiohttpDialer:
-        if self._dialer is None:
-            from gossamer.transport.network.aiohttp_dialer import AiohttpDialer
+    def _client(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            no_redirects = aiohttp.TraceConfig()
+            no_redirects.on_request_redirect.append(_refuse_redirect)
+            self._connector = Connector(
+                ssl=client_context(), limit=0, use_dns_cache=False, force_close=True, resolver=_Resolver(self._names),
+                socket_factory=_socket_for,
+            )  # fmt: skip
+            self._session = aiohttp.ClientSession(
+                connector=self._connector,
+                cookie_jar=aiohttp.DummyCookieJar(),
+                timeout=aiohttp.ClientTimeout(total=None),
+                skip_auto_headers=("User-Agent",),
+                trace_configs=[no_redirects],
+            )
+        return self._session
 
-            self._dialer = AiohttpDialer(self._names, _socket_for)
-        return self._dialer
+
+class _Resolver(AbstractResolver):
+    """Adapts ``HostResolver`` for aiohttp, whose own resolver blocks the default executor while DNS is silent."""
+
+    def __init__(self, names: HostResolver) -> None:
+        self._names = names
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
+    ) -> list[ResolveResult]:
+        found = await self._names.find(host, family, socket.AI_ADDRCONFIG)
+        return [
+            ResolveResult(
+                hostname=host, host=f"{address.host}%{address.scope}" if address.scope else address.host, port=port,
+                family=address.family, proto=0, flags=socket.AI_NUMERICHOST,
+            )
+            for address in found
+        ]  # fmt: skip
+
+    async def close(self) -> None:
+        """Do nothing: the resolver outlives the transport."""
 
 
 def _socket_for(place: tuple[Any, ...]) -> socket.socket:
@@ -241,17 +278,36 @@ class _Dial:
             self.task.cancel()
 
 
+async def _refuse_redirect(*_: object) -> NoReturn:
+    """A node never redirects; following one would let any host send this node's requests anywhere."""
+    raise aiohttp.ClientError("answered with a redirect")
+
+
 def _fault_of(failed: Exception) -> tuple[DialFault, str]:
     """Classify the exception of a failed dial."""
-    detail = describe(failed)
+    detail = printable(str(failed)) or type(failed).__name__
     match failed:
-        case DialError():
-            return failed.fault, failed.detail
         case TimeoutError():
             return DialFault.TIMEOUT, "no answer in time"
-        case ssl.SSLError():
+        case aiohttp.WSServerHandshakeError(status=503):
+            return DialFault.UNREACHABLE, "the node is at its connection limit"
+        case aiohttp.WSServerHandshakeError(status=status):
+            return DialFault.REFUSED, f"{NO_NODE} (HTTP {status})"
+        case aiohttp.ClientSSLError() | ssl.SSLError():
             return DialFault.TLS, detail
-        case OSError():
+        case aiohttp.ClientConnectorDNSError():
+            return DialFault.UNREACHABLE, f"{UNKNOWN_NAME}: {detail}"
+        case aiohttp.InvalidURL():
+            return DialFault.INVALID, detail
+        case aiohttp.ClientConnectorError():
+            match failed.os_error:  # by class: the numbers differ between loops
+                case ConnectionRefusedError():
+                    return DialFault.REFUSED, "nothing is listening on that port"
+                case ConnectionResetError(errno=int()) | BrokenPipeError():
+                    return DialFault.TLS, "connection closed during the TLS handshake"
+                case _:
+                    return DialFault.UNREACHABLE, detail
+        case aiohttp.ClientError() | OSError():
             return DialFault.UNREACHABLE, detail
         case _:
             return DialFault.INVALID, detail

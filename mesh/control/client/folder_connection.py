@@ -57,9 +57,7 @@ class FolderConnection(Connection):
         self._lost_at = -inf  # when the latest session ended
         self._is_starting = False
         self._free_slots: list[WriteId] = []  # each with its latest write
-        super().__init__(
-            None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory, is_local=True
-        )
+        super().__init__(None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory)
 
     # -- requests ----------------------------------------------------------------------------------------------------
 
