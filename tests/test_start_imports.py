@@ -22,6 +22,7 @@ HEAVY = {
     "gossamer.mesh.extensions.consensus.extension",
     "gossamer.mesh.extensions.tasks.engine",
     "prometheus_client",
+    "cronsim",
     "pydantic",
     "rich",
     "sim",

@@ -1,12 +1,18 @@
 """Parses and evaluates cron expressions for scheduled tasks: minute, hour, day, month and weekday, in a time zone.
 
+cronsim finds the local times that match. Nodes must agree on each instant, so two things are decided here: the syntax,
+which has ``~`` and ranges that wrap around, and changes of the clocks. Given a time zone, cronsim misses times where
+clocks change by half an hour, and returns times that do not exist where they change at midnight.
+
 Source: crontab(5) and cron(8) of Vixie cron and cronie.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta, tzinfo
+from itertools import takewhile
 from zlib import crc32
 
 ALIASES = {
@@ -16,9 +22,8 @@ ALIASES = {
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 FIELDS = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
-SEARCH_DAYS = 40 * 366  # 29 February falls on the same weekday again after 40 years at most
+SEARCH = timedelta(days=40 * 366)  # 29 February falls on the same weekday again after 40 years at most
 RECENT_MS = 1_767_225_600_000  # 2026: a schedule has to match under today's rules for daylight saving time
-DAY_MINUTES = 24 * 60
 
 
 class Cron:
@@ -35,26 +40,27 @@ class Cron:
         self.text, self.zone = text, zone
         parts = _split(text)
         try:
-            minutes, hours, self._days, self._months, weekdays = (
-                _field(part, *field, crc32(f"{seed}/{field[0]}".encode()))
+            self._expanded = " ".join(
+                _expand(part, *field, crc32(f"{seed}/{field[0]}".encode()))
                 for part, field in zip(parts, FIELDS, strict=True)
             )
         except ValueError as wrong:
             raise ValueError(f"the schedule {text!r} is not valid: {wrong}") from None
-        self._minutes = sorted(60 * hour + minute for hour in hours for minute in minutes)  # since midnight
-        self._weekdays = {day % 7 for day in weekdays}
-        self._is_either = not parts[2].startswith("*") and not parts[4].startswith("*")
         self._is_fixed = not parts[0].startswith("*") and not parts[1].startswith("*")
         self.next(RECENT_MS)
 
     def next(self, after_ms: int) -> int:
         """Return the first scheduled time after ``after_ms``, as wall time in ms."""
         after = after_ms // 1000
-        today = datetime.fromtimestamp(after, self.zone).date()
-        for number in range(-1, SEARCH_DAYS):  # clocks that are set back across midnight interleave two days
-            day = today + timedelta(days=number)
-            if (found := self._first_on(day, after)) is not None:
-                return 1000 * min(found, self._first_on(day + timedelta(days=1), after) or found)
+        now = datetime.fromtimestamp(after, self.zone)
+        # If the clocks are about to be set back, local times before ``now`` come again.
+        repeated = timedelta(seconds=max(now.replace(fold=1).timestamp() - after, 0))
+        due: list[int] = []
+        for local in self._local_times(now.replace(tzinfo=None, fold=0) - repeated):
+            instants = self._instants(local)
+            due += [at for at in instants if at > after]
+            if instants and instants[0] > after:
+                return 1000 * min(due)  # no later local time is due before this one
         raise ValueError(f"the schedule {self.text!r} never runs: there is no such date or time in {self.zone}")
 
     def latest(self, after_ms: int, now_ms: int) -> int | None:
@@ -67,24 +73,21 @@ class Cron:
             found, at = at, self.next(at)
         return found
 
-    def _first_on(self, day: date, after: int) -> int | None:
-        """The first time of a local day that is later than ``after``. Both are seconds since 1970."""
-        if not self._is_on(day):
-            return None
-        (begin, other_begin), ends = self._readings(day, 0), self._readings(day, DAY_MINUTES)
-        if begin == other_begin and ends == (begin + 60 * DAY_MINUTES,) * 2:  # the clocks do not change
-            at = bisect_left(self._minutes, (after - begin) // 60 + 1)
-            return begin + 60 * self._minutes[at] if at < len(self._minutes) else None
-        return min((at for minute in self._minutes for at in self._times(day, minute) if at > after), default=None)
+    def _local_times(self, after: datetime) -> Iterator[datetime]:
+        """The matching times on a calendar without a time zone, in order."""
+        from cronsim import CronSim, CronSimError  # a program without schedules imports this module too
 
-    def _readings(self, day: date, minute: int) -> tuple[int, int]:
-        """A local time by the offset before a change of the clocks, and by the offset after it (PEP 495)."""
-        local = datetime(day.year, day.month, day.day, tzinfo=self.zone) + timedelta(minutes=minute)
-        return round(local.timestamp()), round(local.replace(fold=1).timestamp())
+        try:
+            times = CronSim(self._expanded, after)
+        except CronSimError:  # the syntax is valid, so none of the months has such a day
+            return iter(())
+        return takewhile(lambda local: local - after < SEARCH, times)
 
-    def _times(self, day: date, minute: int) -> tuple[int, ...]:
-        """When a local time of the schedule is due."""
-        old, new = self._readings(day, minute)
+    def _instants(self, local: datetime) -> tuple[int, ...]:
+        """When a local time of the schedule is due, in seconds since 1970 and in order."""
+        # By the offset before a change of the clocks, and by the offset after it (PEP 495).
+        old = round(local.replace(tzinfo=self.zone, fold=0).timestamp())
+        new = round(local.replace(tzinfo=self.zone, fold=1).timestamp())
         if old <= new:
             return (old,) if self._is_fixed else (old, new)
         if not self._is_fixed:
@@ -93,12 +96,6 @@ class Cron:
         return (
             gap[bisect_left(gap, True, key=lambda at: datetime.fromtimestamp(at, self.zone).utcoffset() == offset)],
         )
-
-    def _is_on(self, day: date) -> bool:
-        if day.month not in self._months:
-            return False
-        is_day, is_weekday = day.day in self._days, day.isoweekday() % 7 in self._weekdays
-        return is_day or is_weekday if self._is_either else is_day and is_weekday
 
 
 def _split(text: str) -> list[str]:
@@ -117,9 +114,9 @@ def _split(text: str) -> list[str]:
     return ["*" if part == "?" else part for part in parts]
 
 
-def _field(text: str, name: str, least: int, most: int, pick: int) -> set[int]:
-    """The values of one field. ``pick`` stands for a random number."""
-    found: set[int] = set()
+def _expand(text: str, name: str, least: int, most: int, pick: int) -> str:
+    """Rewrite one field for cronsim, as a list of numbers and ``*/STEP``. ``pick`` stands for a random number."""
+    terms: list[str] = []
     period = 7 if name == "weekday" else most - least + 1  # Sunday is 0 and 7
     for part in text.split(","):
         span, _, step = part.partition("/")
@@ -127,8 +124,9 @@ def _field(text: str, name: str, least: int, most: int, pick: int) -> set[int]:
             raise ValueError(f"the step of {part!r} must be a positive integer")
         first, sign, last = span.partition("~" if "~" in span else "-")
         if span == "*":
-            low, high = least, most
-        elif sign == "~":
+            terms.append(f"*/{int(step or 1)}")  # a leading star decides how the two day fields combine
+            continue
+        if sign == "~":
             low = _number(first, name, least, most) if first else least
             high = _number(last, name, least, most) if last else least + period - 1
         else:
@@ -136,8 +134,9 @@ def _field(text: str, name: str, least: int, most: int, pick: int) -> set[int]:
             high = _number(last, name, least, most) if last else most if step else low
         values = [least + (each - least) % period for each in range(low, high + 1 + period * (high < low))]
         every = int(step) if step else len(values) if sign == "~" else 1
-        found.update(values[pick % min(every, len(values)) if sign == "~" else 0 :: every])
-    return found
+        start = pick % min(every, len(values)) if sign == "~" else 0
+        terms += map(str, values[start::every])
+    return ",".join(terms)
 
 
 def _number(text: str, name: str, least: int, most: int) -> int:

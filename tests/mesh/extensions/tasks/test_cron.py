@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 import zoneinfo
 from collections.abc import Iterator
@@ -43,6 +44,32 @@ def times(cron: Cron, after: int, until: int) -> Iterator[int]:
 )
 def test_the_next_time(cron: str, after: str, then: str) -> None:
     assert when(Cron(cron).next(ms(after))) == then
+
+
+@pytest.mark.parametrize(
+    ("cron", "zone", "after", "then"),
+    [
+        ("30 2 * * *", "Europe/Berlin", "2026-03-29T00:00", "2026-03-29T01:00Z"),  # the end of the gap
+        ("30 2 * * *", "Europe/Berlin", "2026-10-25T01:10", "2026-10-26T01:30Z"),  # not the 02:30 that has passed
+        ("30 * * * *", "Europe/Berlin", "2026-10-25T00:40", "2026-10-25T01:30Z"),  # the second 02:30
+        ("45 * * * *", "Australia/Lord_Howe", "2026-10-03T15:15", "2026-10-03T15:45Z"),  # after a gap of half an hour
+        ("*/20 3 * * *", "Australia/Lord_Howe", "2026-10-03T14:00", "2026-10-03T16:00Z"),
+        ("* 0 * * sun", "America/Santiago", "2026-09-04T12:00", "2026-09-13T03:00Z"),  # 6 September begins at 01:00
+    ],
+)
+def test_the_next_time_when_the_clocks_change(cron: str, zone: str, after: str, then: str) -> None:
+    assert when(Cron(cron, ZoneInfo(zone)).next(ms(after))) == then
+
+
+def test_only_a_schedule_imports_cronsim() -> None:
+    program = """
+import sys
+from gossamer.mesh.extensions.tasks import engine, schedule_requests
+assert "cronsim" not in sys.modules
+schedule_requests.Cron("@daily")
+assert "cronsim" in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def daemon(cron: str, zone: ZoneInfo, begin: datetime, minutes: int) -> Iterator[int]:
@@ -115,6 +142,8 @@ def test_it_runs_when_a_daemon_would(zone: str, day: str) -> None:
         ("0 22-2/2 1 * *", "0 0,2,22 1 * *"),
         ("0 0 1 nov-feb ?", "0 0 1 1,2,11,12 *"),
         ("0 0 ? * 1", " 00\t0  * * mon\n"),
+        ("0 0 30 2 mon", "0 0 * 2 mon"),  # the weekday is enough
+        ("0 0 */10,5 * sun", "0 0 1,5,11,21,31 * */7"),  # a star in either field requires both
         ("@WEEKLY", "0 0 * * 0"),
     ],
 )
@@ -146,6 +175,7 @@ async def printing(options: Options) -> None: ...
     [
         *(({"cron": each}, "five fields") for each in ("", "* * * *", "0 * * * * *")),
         *(({"cron": each}, "number from") for each in ("60 * * * *", "* * 0 * *", "a * * * *", "* * * * 8")),
+        *(({"cron": each}, "number from") for each in ("0 0 L * *", "0 0 LW * *", "0 0 * * 5L", "0 0 * * 1#2")),
         ({"cron": "*/0 * * * *"}, "step"),
         ({"cron": "0 0 30 2 *"}, "never runs"),
         ({"cron": "* 2 25-31 3 */7", "timezone": "Europe/Berlin"}, "never runs"),  # always in the skipped hour
