@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from gossamer import Node
 from gossamer.mesh.base.urls.tls import load_context
+from gossamer.mesh.cli.input.editor import edited
 from gossamer.mesh.cli.output.values import ascii_json
 from gossamer.mesh.extensions.http.tls import Tls
 from gossamer.sim import World
@@ -53,12 +54,22 @@ def test_a_phrase_that_only_begins_like_a_byte_order_mark_is_unchanged() -> None
     assert spelled("яюэьыъ") == "яюэьыъ".encode()
 
 
+@pytest.mark.parametrize(
+    ("base", "encoding"),
+    [("café", "utf-8-sig"), ("café", "utf-16"), ("café", "utf-16-le"), ("\ufeffcafé", "utf-8"), ("a\0b\0c", "utf-8")],
+)
+def test_an_edit_changes_only_what_was_typed(base: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("click.edit", lambda filename: Path(filename).write_bytes(f"{base}!".encode(encoding)))
+    with edited(base) as text:
+        assert text == f"{base}!"
+
+
 @given(st.dictionaries(st.text(), st.text()))
 def test_json_in_ascii_has_the_same_value(value: dict[str, str]) -> None:
     assert json.loads(ascii_json(json.dumps(value, ensure_ascii=False)).encode("ascii")) == value
 
 
-@pytest.mark.parametrize("encoding", ENCODINGS)
+@pytest.mark.parametrize("encoding", [*ENCODINGS, "utf-32-le"])
 def test_certificates_from_windows_serve_both_ends_of_tls(encoding: str, tmp_path: Path) -> None:
     key = Ed25519PrivateKey.generate()
     name = x509.Name.from_rfc4514_string("CN=shop")

@@ -18,6 +18,7 @@ from typing import TypeAlias
 
 import nacl.pwhash.argon2id
 
+from gossamer.crdt.core.decoding import BOM, InvalidText, decode_text
 from gossamer.transport.identity import Mesh
 
 Stretch: TypeAlias = Callable[[bytes, bytes], bytes]  # (secret, 16 bytes of salt) -> 32 bytes
@@ -73,9 +74,14 @@ def _derive(label: bytes, material: bytes) -> bytes:
 
 
 def text_of(raw: bytes) -> str:
-    """Decode a text file: UTF-16 if it has that byte order mark, and UTF-8 otherwise. Raises ``UnicodeDecodeError``."""
-    marked = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return raw.decode("utf-16" if marked else "utf-8-sig")
+    """Decode a secret: UTF-16 if it has that byte order mark, and UTF-8 otherwise. Raises ``InvalidText``.
+
+    The key of a mesh is derived from the result, so this rule is a constant of the protocol. It names the encoding,
+    because detection would take random bytes with a zero among them for UTF-16, and so change their key.
+    """
+    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return decode_text(raw, "utf-16", keep_bom=True)
+    return decode_text(raw, "utf-8", keep_bom=True).removeprefix(BOM)  # a second mark is a part of the secret
 
 
 def undo_code_page(text: str) -> str:
@@ -99,11 +105,11 @@ def spelled(secret: str | bytes) -> bytes:
     that are not text, are otherwise left unchanged.
     """
     if isinstance(secret, str):
-        text = undo_code_page(secret).removeprefix("\ufeff")
+        text = undo_code_page(secret).removeprefix(BOM)
     else:
         try:
             text = text_of(secret)
-        except UnicodeDecodeError:
+        except InvalidText:
             return secret.strip()
     typed = re.split("[=:]", unicodedata.normalize("NFKC", text).lower())[-1]
     letters = re.sub(r"[\W_]", "", typed)

@@ -6,13 +6,13 @@ caller walks with ``members`` are parsed here. One call for the whole file would
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from gossamer.crdt.core.decoding import BOM, InvalidText, TextDecoder
 from gossamer.crdt.core.errors import InvalidValue
 
 WINDOW_BYTES = 64 << 10  # a larger value widens the window
@@ -44,8 +44,7 @@ class Scanner:
 
     def __init__(self, source: str | bytes | memoryview) -> None:
         self._source = source
-        encoding = "utf-8" if isinstance(source, str) else json.detect_encoding(bytes(source[:4]))
-        self._decoder = codecs.getincrementaldecoder(encoding)()
+        self._decoder = TextDecoder()
         self.consumed = 0  # how much of the source has been read
         self._window = ""
         self._at = 0  # the position in the window
@@ -53,7 +52,7 @@ class Scanner:
         self._line = 1
         self._column = 1
         while not self._window and self._advance():
-            self._window = self._window.lstrip("\ufeff")
+            self._window = self._window.lstrip(BOM)
 
     @property
     def is_rest_large(self) -> bool:
@@ -148,9 +147,8 @@ class Scanner:
     def _decode(self, piece: bytes) -> str:
         try:
             return self._decoder.decode(piece, final=self.consumed == len(self._source))
-        except UnicodeDecodeError as wrong:
-            line = self._line + self._window.count("\n") + wrong.object.count(b"\n", 0, wrong.start)
-            raise InvalidValue(f"line {line}: the export is neither UTF-8 nor UTF-16; save it as UTF-8") from None
+        except InvalidText as wrong:
+            raise InvalidValue(f"line {wrong.line}: the export is neither UTF-8 nor UTF-16; save it as UTF-8") from None
 
     def _place(self) -> tuple[int, int]:
         """The line and the column of the position."""

@@ -49,7 +49,6 @@ def open_table(
     With ``look_up``, its rows update the stored records. Raises ``BadFile``, and ``OSError`` for temporary files too.
     """
     source = Source(file, progress)
-    notices: list[str] = []
     with ExitStack() as cleanup:
         find_sheet: Callable[[ExpectedNames, list[str]], Sheet]
         if is_workbook(source):
@@ -57,13 +56,13 @@ def open_table(
         elif sheet_name is not None:
             raise BadFile([Problem("the file is not a workbook, so it has no sheets", "leave out --sheet")])
         else:
-            find_sheet = _text_reader(FileText(source, notices, encoding), file_name)
+            find_sheet = _text_reader(FileText(source, encoding), file_name)
 
         def match(columns: Columns) -> _Match:
             expected = ExpectedNames(columns, id_name, ignores_other_columns)
-            all_notices = [*notices]
-            sheet = find_sheet(expected, all_notices)
-            return _Match(sheet, SheetHeader(sheet, expected, is_partial=look_up is not None), all_notices)
+            notices: list[str] = []
+            sheet = find_sheet(expected, notices)
+            return _Match(sheet, SheetHeader(sheet, expected, is_partial=look_up is not None), notices)
 
         sheet, header, notices = _best_match(match, cls)
         seen = cleanup.enter_context(closing(SeenIds()))

@@ -1,16 +1,16 @@
-"""Converts certificates and keys from UTF-16, which OpenSSL cannot read.
+"""Converts certificates and keys from UTF-16 and UTF-32, which OpenSSL cannot read.
 
-PowerShell 5 writes that encoding for `openssl … > FILE`.
+PowerShell 5 writes UTF-16 for `openssl … > FILE`.
 """
 
 from __future__ import annotations
 
-import codecs
 from collections.abc import Iterator
 from contextlib import contextmanager
 from os import PathLike, fspath
 from pathlib import Path
 
+from gossamer.crdt.core.decoding import decode_text
 from gossamer.transport.system.memory_file import as_file
 
 FILE_BYTES_MAX = 1 << 20
@@ -18,9 +18,9 @@ FILE_BYTES_MAX = 1 << 20
 
 def plain_pem(raw: bytes) -> bytes:
     """The content of a file, in the encoding that OpenSSL reads."""
-    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return raw.decode("utf-16", "replace").encode()
-    return raw
+    if b"\0" not in raw:
+        return raw  # OpenSSL reads it as it is, so no copy of a private key is needed
+    return decode_text(raw, errors="replace").encode()  # text around the PEM blocks is ignored
 
 
 @contextmanager

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
+from gossamer.crdt.core.decoding import InvalidText, decode_text
 from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
 from gossamer.transport.address import OTHER_URL, join_address
-from gossamer.transport.mesh_keys import text_of
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -351,9 +351,12 @@ def _read_password(path: Path) -> str:
     except OSError as failed:
         raise AdapterError(f"{path} cannot be read: {failed.strerror}", "Check password_file= in the URL") from None
     try:
-        found = re.sub(r"\A\s*[\r\n]|[\r\n]\s*\Z", "", text_of(raw))  # blank lines
-    except UnicodeDecodeError:
-        found = ""
+        found = re.sub(r"\A\s*[\r\n]|[\r\n]\s*\Z", "", decode_text(raw))  # blank lines
+    except InvalidText as wrong:
+        raise AdapterError(
+            f"{path} must hold the password as one line of UTF-8 or UTF-16, but {wrong}",
+            "Check that it is the right file, and save it as UTF-8",
+        ) from None
     if not found or len(raw) > PASSWORD_BYTES_MAX or "\0" in found:
         raise AdapterError(
             f"{path} must hold the password as one line of UTF-8 or UTF-16", "Check that it is the right file"

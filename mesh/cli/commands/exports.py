@@ -160,9 +160,9 @@ def _parts(source: IO[bytes], size: int, progress: ProgressLine) -> Iterator[byt
 
 def _require_object(beginning: bytes) -> None:
     """Refuse a wrong file before the node has to receive it."""
-    import json
+    from gossamer.crdt.core.decoding import decode_text
 
-    text = beginning.decode(json.detect_encoding(beginning), errors="replace").lstrip("\ufeff \t\r\n")
+    text = decode_text(beginning, errors="replace").lstrip(" \t\r\n")  # it may end inside a character
     if text and not text.startswith("{"):
         raise Misused(
             "not an export: it must begin with {; nothing was changed",

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import tempfile
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import click
 
+from gossamer.crdt.core.decoding import BOM, InvalidText, decode_text
 from gossamer.mesh.control.errors import ControlError
-
-BOM = "\ufeff"  # some editors begin a file with one
 
 
 @contextmanager
@@ -27,16 +25,16 @@ def edited(base: str) -> Iterator[str]:
     file.write_bytes(base.encode())
     try:
         click.edit(filename=str(file))
-        raw = file.read_bytes()
-        new = raw.decode("utf-16" if raw.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8")
+        # A text with NUL characters would look like UTF-16, and a byte-order mark that it had is a part of it.
+        encoding = "utf-8" if "\0" in base or base.startswith(BOM) else None
+        new = decode_text(file.read_bytes(), encoding, keep_bom=base.startswith(BOM))
     except click.ClickException as failed:
         raise _error_with_file(file, base, f"the editor failed ({failed.format_message()}); nothing was sent") from None
     except FileNotFoundError:
         raise _error_with_file(file, base, "the editor deleted the file; nothing was sent") from None
-    except UnicodeDecodeError:
-        raise _error_with_file(file, base, "the file is not UTF-8 text; nothing was sent") from None
-    if new.startswith(BOM) and not base.startswith(BOM):
-        new = new.removeprefix(BOM)
+    except InvalidText as wrong:
+        text = f"the file is not UTF-8 text (line {wrong.line}); nothing was sent. Save it as UTF-8"
+        raise _error_with_file(file, base, text) from None
     if new.endswith("\n") and not base.endswith("\n"):
         new = new.removesuffix("\n").removesuffix("\r")
     try:

@@ -19,6 +19,7 @@ from typing import Any
 
 import click
 
+from gossamer.crdt.core.decoding import InvalidText
 from gossamer.crdt.core.errors import CrdtError
 from gossamer.mesh.base.adapter_errors import AdapterError, InvalidUrl
 from gossamer.mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
@@ -88,8 +89,9 @@ def read_secret(path: Path | None) -> str | None:
         raise ControlError(f"secret file {path}: {failed.strerror}", remedy) from None
     except OSError as failed:
         raise ControlError(f"secret file {path}: {failed.strerror}", "check its owner and permissions") from None
-    except UnicodeDecodeError:
-        raise ControlError(f"secret file {path}: neither UTF-8 nor UTF-16", "save it as UTF-8") from None
+    except InvalidText as wrong:
+        text = f"secret file {path}: neither UTF-8 nor UTF-16 (line {wrong.line})"
+        raise ControlError(text, "save it as UTF-8") from None
     if not secret:
         raise ControlError(f"secret file {path} is empty", f"create one: gossamer secret > {path}")
     if "\n" in secret:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import time
 import unicodedata
@@ -10,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from gossamer.crdt.core.decoding import decode_text
 from gossamer.mesh.base.loggers import escaping_logger
 
 TOKEN_CHARS_LEAST = 16  # a shorter one can be guessed
@@ -36,8 +36,8 @@ def parse(raw: bytes) -> Content:
     """Read lines of the form ``TOKEN [NAME [NAMESPACE]]``. A problem never shows a token."""
     if len(raw) > FILE_BYTES_MAX:
         return Content(problems=[f"the token file has more than {FILE_BYTES_MAX} bytes: is it the right file?"])
-    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = raw.decode("utf-16" if is_wide else "utf-8", "replace")  # a comment may have any encoding
+    # ``_problem`` refuses each invalid line, so that the other lines still count. A comment may have any encoding.
+    text = decode_text(raw, errors="replace")
     lines = text.splitlines()
     content = Content()
     has_end = text.endswith(("\n", "\r"))

@@ -151,8 +151,8 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
         (b'sep=;\nTitle\n\nname;count\n"a\nb";1\nc;x', None, "row 5, column 'count'"),
         (b"name,count\ntea,13", None, "row 2: unlucky"),
         (b"PK\x03\x04", None, "workbook"),
-        (b"name\n\x81", None, "line 2: the file is neither"),
-        (b"name\ncaf\xc3\xa9\ncaf\xe9", None, "line 3: this line is not valid UTF-8, the file's encoding"),
+        (b"name\n\x81", None, "line 2: this line is not valid UTF-8: save"),
+        (b"name\ncaf\xc3\xa9\ncaf\xe9", None, "line 3: this line is not valid UTF-8: save"),
         (b'{"name": "a"}\n\n{"name": "b", "count": 1.5}', None, "line 3, field 'count': Expected `int`"),
         (b'{"name": "a"}\r{"name": }', None, "line 2: invalid JSON"),
         (b'{"name": "a", "name": "b"}', None, "line 1: an object has the key 'name' twice"),
@@ -184,7 +184,6 @@ def test_one_wrong_column_does_not_hide_another_problem() -> None:
 @pytest.mark.parametrize(
     ("content", "notice"),
     [
-        (b"name;price;code\nM\xfcller;1;", "Windows-1252; if 'Müller' is wrong"),
         (b"Prices\nname;price;code\ntea;1;", "the header is row 2"),
         (b"name,price,code\ntea,1.234,", "the point of '1.234' is read as a decimal point"),
         (b"name,price,code\n4.01E+12,1,", "may be a number that has lost digits"),
@@ -256,19 +255,37 @@ def test_a_row_of_totals_is_refused(last: str) -> None:
     assert len(texts_of((rows + last.replace("3,30", "3,40")).encode())) == 3
 
 
+@pytest.mark.parametrize("line_end", ["\r\n", "\n", "\r"])
 @pytest.mark.parametrize(
-    ("text", "encoding"), [("Michał z Łodzi", "cp1250"), ("Wałęsa", "cp1250"), ("Москва", "cp1251")]
+    ("text", "encoding"),
+    [
+        ("Michał z Łodzi", "cp1250"),
+        ("Wałęsa", "cp1250"),
+        ("Москва", "cp1251"),
+        ("Jiří Dvořák", "cp1250"),
+        ("Erdős Ernő", "iso-8859-2"),
+        ("Ayşe Yılmaz", "cp1254"),
+        ("Zoë Müller", "mac_roman"),
+        ("Café", "cp1252"),
+        ("東京", "shift_jis"),
+    ],
 )
-def test_another_code_page_is_refused_until_it_is_named(text: str, encoding: str) -> None:
-    content = f"text;amount\n{text};1\n".encode(encoding)
+def test_another_code_page_is_refused_until_it_is_named(text: str, encoding: str, line_end: str) -> None:
+    content = f"text;amount{line_end}{text};1{line_end}".encode(encoding)
     with pytest.raises(BadFile, match=r"line 2.*--encoding"):
         texts_of(content)
     assert texts_of(content, encoding=encoding) == [text]
 
 
+def test_a_line_that_the_named_encoding_cannot_read_is_refused() -> None:
+    with pytest.raises(BadFile, match="line 3: this line is not valid CP1252: check --encoding"):
+        texts_of("text;amount\ntea;1\nšťáva;2\n".encode("cp1250"), encoding="cp1252")
+
+
 def test_the_signs_of_windows_1252_are_read() -> None:
     texts = ["12 m³", "£5", "¿Qué?", "½ l", "Größe", "créée", "N°5", "œuf – 2 €"]
-    assert texts_of("".join(["text;amount\n", *(f"{text};1\n" for text in texts)]).encode("cp1252")) == texts
+    content = "".join(["text;amount\n", *(f"{text};1\n" for text in texts)]).encode("cp1252")
+    assert texts_of(content, encoding="cp1252") == texts
 
 
 @pytest.mark.parametrize(

@@ -248,6 +248,11 @@ class Saving:
             text.write(line.getvalue().removesuffix("\r\n") + self.line_end)
         return text.getvalue().encode(self.encoding)
 
+    @property
+    def named_encoding(self) -> str | None:
+        """What the user has to give as ``--encoding``."""
+        return None if self.encoding.startswith("utf") else self.encoding
+
 
 SAVINGS = st.builds(
     Saving,
@@ -266,7 +271,7 @@ SAVINGS = st.builds(
 
 @given(st.lists(SALES, max_size=3), SAVINGS)
 def test_a_table_is_read_as_a_spreadsheet_saves_it(sales: list[Sale], saving: Saving) -> None:
-    entries = read_table(saving.save([*sales, PROOF]), Sale).entries
+    entries = read_table(saving.save([*sales, PROOF]), Sale, encoding=saving.named_encoding).entries
     assert [model_of(Sale).record(entry.plain) for entry in entries] == [*sales, PROOF]
     step = 3 if saving.has_empty_rows else 1
     assert [entry.row for entry in entries] == [len(saving.title) + 2 + step * index for index in range(len(entries))]

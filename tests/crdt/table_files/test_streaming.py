@@ -41,10 +41,10 @@ def outcome(content: bytes, cls: Any, id_name: str | None = None) -> Any:
 @given(st.lists(SALES, max_size=3), SAVINGS, st.integers(1, 40), st.integers(1, 3))
 def test_the_borders_in_a_csv_file_change_nothing(sales: list[Sale], saving: Saving, block: int, batch: int) -> None:
     content = saving.save([*sales, PROOF])
-    whole = read_table(content, Sale).entries
+    whole = read_table(content, Sale, encoding=saving.named_encoding).entries
     with pytest.MonkeyPatch.context() as patch:
         shrink(patch, block, batch)
-        assert read_table(content, Sale).entries == whole
+        assert read_table(content, Sale, encoding=saving.named_encoding).entries == whole
 
 
 @given(
@@ -79,7 +79,7 @@ def test_the_last_row_decides_how_the_first_is_read(monkeypatch: pytest.MonkeyPa
         (b"0;b;1", "row 11, column 'no': row 2 has the id '0' too"),
         (b"x;Total;9", "row 11, column 'value': the cell is the sum"),
         (b"x;\xc3\xa9;1 \xe2\x82", "line 11: this line is not valid UTF-8"),
-        (b"x;Wa\xb3\xeasa;1", "line 11: the file is not UTF-8"),
+        (b"x;Wa\xb3\xeasa;1", "line 11: this line is not valid UTF-8"),
     ],
 )
 def test_a_problem_is_found_across_batches(last: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,13 +19,15 @@ import msgspec
 import pytest
 
 from gossamer import Client as HostingClient
-from gossamer import Node
+from gossamer import ControlSocket, Node
 from gossamer.crdt import Counter, Text
+from gossamer.crdt.table_files.decoding import HEAD_CHARS
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.mesh.control import data_directories, requests
 from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import NoNode
+from gossamer.mesh.control.session import PART_BYTES
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
@@ -45,7 +47,7 @@ class Sale:
 
 
 MODEL = ("--model", f"{__name__}:Sale")
-SAVED = 'Sales\r\nNo;Item;Unit Price;Votes;Tags\r\n007;Café;-4,20;3;"[""a""]"\r\n008;=1+1;1.234;;\r\n'.encode("cp1252")
+SAVED = 'Sales\r\nNo;Item;Unit Price;Votes;Tags\r\n007;Café;-4,20;3;"[""a""]"\r\n008;=1+1;1.234;;\r\n'.encode()
 SALES = {"007": Sale("Café", Decimal("-4.20"), 3, tags={"a"}), "008": Sale("=1+1", Decimal(1234))}
 
 
@@ -71,7 +73,7 @@ async def test_an_import_with_ids_can_be_repeated(capsys: Capture) -> None:
         assert await load(SAVED, "--id", "no", "--dry-run") == 0
         out, err = capsys.readouterr()
         assert out == "2 would be added, 0 would be replaced\n"
-        assert "Windows-1252" in err
+        assert "the header is row 2" in err
         assert not sales
         assert await load(SAVED, "--id", "no") == 0
         assert capsys.readouterr().out == "2 added, 0 replaced\n"
@@ -164,6 +166,57 @@ async def test_an_export_works_from_another_machine(capsys: Capture) -> None:
         joining = ("--join", node.addresses[0], "--secret-file", "secret")
         assert await gossamer("table", "export", "sales", "--json", *joining) == 0
         assert [json.loads(line)["id"] for line in capsys.readouterr().out.splitlines()] == [*SALES]
+
+
+@pytest.mark.parametrize(
+    ("item", "encoding"),
+    [
+        ("Jiří Dvořák", "cp1250"),
+        ("Ayşe Yılmaz", "cp1254"),
+        ("Erdős", "cp1250"),
+        ("Zoë", "mac_roman"),
+        ("Café", "cp1252"),
+    ],
+    ids=["Czech", "Turkish", "Hungarian", "Mac Roman", "Western"],
+)
+async def test_a_file_in_a_code_page_is_imported_only_with_its_encoding(
+    item: str, encoding: str, capsys: Capture
+) -> None:
+    content = f"no;item;unit_price\r\n1;tea;1\r\n2;{item};1\r\n".encode(encoding)
+    async with serving() as node:
+        sales = node.table("sales", Sale)
+        assert await load(content, "--id", "no") == 2
+        error = capsys.readouterr().err
+        assert "in.csv: line 3: this line is not valid UTF-8" in error
+        assert "--encoding" in error
+        assert not sales
+        assert await load(content, "--id", "no", "--encoding", encoding) == 0
+        assert sales["2"].item == item
+
+
+@pytest.mark.parametrize("way", ["running node", "stopped node", "standard input"])
+async def test_an_invalid_byte_at_the_end_of_a_large_file_writes_nothing(
+    way: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = "".join(f"{number};{'tea' * 400};1\n" for number in range(2500))
+    content = f"no;item;unit_price\n{rows}last;Dvořák;1\n".encode("cp1250")
+    assert len(content) > 2 * max(HEAD_CHARS, PART_BYTES)
+    Path("in.csv").write_bytes(content)  # noqa: ASYNC240
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
+    command = ["table", "import", "sales", "-" if way == "standard input" else "in.csv", *MODEL, "--id", "no"]
+    options: dict[str, Any] = {"data": "data", "extensions": [ControlSocket], **LOCAL}
+
+    async with Node(**options):
+        if way != "stopped node":
+            assert await gossamer(*command) == 2
+    if way == "stopped node":
+        assert await gossamer(*command) == 2
+
+    error = capsys.readouterr().err
+    assert "line 2502: this line is not valid UTF-8" in error
+    assert "--encoding" in error
+    async with Node(**options) as node:
+        assert not node.table("sales", Sale)
 
 
 async def test_a_model_is_loaded_from_a_file_that_prints(capsys: Capture) -> None:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 import sys
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
@@ -38,12 +37,27 @@ file_argument = click.argument("file", type=PathName(dir_okay=False, allow_dash=
 
 
 def _from_file(file: Path) -> Iterator[str]:
+    from gossamer.crdt.core.decoding import decode_blocks
+
     try:
         with open(0 if str(file) == "-" else file, "rb") as raw:  # noqa: PTH123 - 0 is standard input
-            text = io.TextIOWrapper(raw, json.detect_encoding(raw.peek(4)[:4]), errors="replace")
-            yield from filter(str.strip, iter(lambda: text.readline(LINE_CHARS_MAX), ""))
+            # An invalid byte is an alteration of its entry, and the entries after it must still be checked.
+            blocks = decode_blocks(iter(raw.read1, b""), errors="replace")
+            yield from filter(str.strip, _lines(blocks))
     except OSError as failed:
         raise Misused(f"{file}: {failed.strerror}", "name a file from `gossamer audit export`") from None
+
+
+def _lines(blocks: Iterable[str]) -> Iterator[str]:
+    """Split a text at CR and at LF. A very long line is split too, so that it cannot fill the memory."""
+    rest = ""
+    for block in blocks:
+        *lines, rest = (rest + block).replace("\r", "\n").split("\n")
+        yield from lines
+        if len(rest) >= LINE_CHARS_MAX:
+            yield rest
+            rest = ""
+    yield rest
 
 
 def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:

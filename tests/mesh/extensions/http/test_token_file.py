@@ -42,13 +42,13 @@ def path(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     "raw",
     [
-        *(TEXT.encode(each) for each in ("utf-8-sig", "utf-16", "cp1252")),
+        *(TEXT.encode(each) for each in ("utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252")),
         f"\ufeff{TEXT}".encode("utf-16-be"),
         *(TEXT.replace("\n", each).encode() for each in ("\r\n", "\r", " # note\n\n  ", "\n\ufeff", "\u200b\n")),
         *(TEXT.replace(" ", each).encode() for each in ("\t", "   ", "\xa0")),
         TEXT.strip().encode(),
     ],
-    ids=range(13),
+    ids=range(15),
 )
 async def test_a_file_is_read_however_it_was_saved(raw: bytes, path: Path) -> None:
     path.write_bytes(raw)
