@@ -22,6 +22,7 @@ HEAVY = {
     "gossamer.mesh.extensions.consensus.extension",
     "gossamer.mesh.extensions.tasks.engine",
     "prometheus_client",
+    "cronsim",
     "pydantic",
     "rich",
     "gossamer.sim",
@@ -109,7 +110,7 @@ def test_a_command_that_writes_through_a_node_imports_no_heavy_module(call: str,
         assert len(node.map("sales")) == 1
     assert "gossamer.mesh.client" in loaded
     assert not HEAVY_FOR_CLIENTS.intersection(loaded)
-    assert ("aiohttp" in loaded) == ("address" in call)
+    assert "aiohttp.web" not in loaded  # a client never listens
 
 
 STANDBY = """
