@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from gossamer.mesh.core.extension import PROTOCOL_VERSION, Context, Extension
+from gossamer.mesh.core.extension import PROTOCOL_VERSION, RELEASE, Context, Extension
 from gossamer.mesh.core.member_health import Lags
 from gossamer.mesh.core.metrics import EMPTY, Fill, Unit
 from gossamer.transport.base import Link
@@ -35,7 +35,8 @@ class AgentListing(Protocol):
 class ClientsExtension(Extension):
     """Creates the server when the first client connects."""
 
-    protocol_version = PROTOCOL_VERSION  # members report it to their clients
+    protocol_version = PROTOCOL_VERSION  # members report both to their clients
+    release = RELEASE
 
     def __init__(self) -> None:
         self._server: ClientServer | None = None

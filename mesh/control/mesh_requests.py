@@ -28,7 +28,8 @@ class Changes(msgspec.Struct):
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
     ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
     ``is_revoked``: this member is, so that its data is out of date.
-    ``version``: that of this member's protocol. Releases up to 0.6 leave it out.
+    ``version``: that of this member's protocol. Clients refuse a member that leaves it out.
+    ``release``: as in this member's record. Members of 0.8 leave it out.
     """
 
     members: dict[str, Member | None]
@@ -37,6 +38,7 @@ class Changes(msgspec.Struct):
     is_outside: bool = False
     is_revoked: bool = False
     version: int = 0
+    release: int = 0
 
 
 def clients_of(node: CoreNode) -> ClientsExtension:
@@ -87,8 +89,8 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
 class Attach(ControlQuery, frozen=True, tag="attach"):
     """The first request of a client that uses only this data directory's node, which then answers it to its end.
 
-    ``is_resuming``: the client has used the previous node of the directory. A node that knows this request also keeps
-    the receipts of writes.
+    ``is_resuming``: the client has used the previous node of the directory. The answer is True, from which a client
+    of 0.8 learns that the node keeps the receipts of writes.
     """
 
     is_resuming: bool = False
@@ -111,7 +113,8 @@ def _with_rights(extension: ClientsExtension, members: dict[str, Any], agents: d
     context = extension.context
     is_revoked = context.rights.guard is not None and context.rights.guard.is_out
     is_outside = context.rights.sees_less_than_caller()
-    return Changes(members, agents, _stronger(context), is_outside, is_revoked, extension.protocol_version)
+    stronger = _stronger(context)
+    return Changes(members, agents, stronger, is_outside, is_revoked, extension.protocol_version, extension.release)
 
 
 def _stronger(context: Context) -> list[str]:

@@ -18,7 +18,8 @@ from gossamer.mesh.control.node_requests import Leave, Process
 from gossamer.mesh.control.requests import Head
 from gossamer.mesh.control.responder import Responder
 from gossamer.mesh.control.session import Channel, Kind, Session, pack, unpack
-from gossamer.mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
+from gossamer.mesh.control.socket_session import CHANNEL, HELLO, LENGTH, REQUEST_BYTES_MAX, frame
+from gossamer.mesh.core.extension import RELEASE
 from gossamer.mesh.core.node import CoreNode
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system.files import remove
@@ -27,9 +28,8 @@ from gossamer.transport.system.local_socket import LocalListener, spare_folder
 from gossamer.transport.system.paths import make_link
 from gossamer.transport.tasks import start_later
 
-CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
+CLIENTS_MAX = 512  # connections, and so requests: enough for a shell loop with &; further ones are answered with Busy
 DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read
-CHANNEL = 1  # a connection has one request at a time, so ``CLIENTS_MAX`` bounds the requests too
 ENVELOPE_BYTES = 16  # overhead that a message adds to its request
 SHORT_COMMAND_S = 1.0  # guess: a command that is connected for longer may be watching without end
 LONG_COMMAND_S = 600.0  # enough to import several million rows
@@ -190,7 +190,7 @@ class _ServerSession(Session):
             self.receive(CHANNEL, kind, value)
         elif raw == HELLO:
             self._has_greeted = True
-            self.write({"ok": True})
+            self.write({"ok": True, "release": RELEASE})
         else:
             Head.of(raw)  # what is not even a request is malformed
             self.write({"error": "Outdated", "text": OUTDATED})

@@ -1,7 +1,9 @@
 """A client's session over the control socket: a ``local_socket`` in the data directory, for the owner alone.
 
 Each message follows four bytes with its length. The client begins with ``HELLO``, and the node answers
-``{"ok": true}`` or ``{"error": KIND, "text": …}``. A node that is too old for sessions answers "Malformed".
+``{"ok": true, "release": NUMBER}`` or ``{"error": KIND, "text": …}``.
+
+A node before 0.8 gets no request of the caller, since it would ignore the fields that it does not know.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from gossamer.transport.system import local_socket
 REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
 LENGTH = struct.Struct(">I")
 HELLO = pack({"do": "session"})
+CHANNEL = 1  # a connection has one request at a time
 
 _EMBEDDED = (
     "if it is part of a program, write Node(..., extensions=[gossamer.ControlSocket]), or use --join HOST:PORT "
@@ -73,13 +76,32 @@ class SocketSession(Session):
             raise ControlError(f"the request is too large: {len(raw)} bytes, the maximum is {REQUEST_BYTES_MAX}")
         self.connect()
         match await self._next_message():
-            case {"error": "Malformed"}:
+            case {"error": "Malformed"}:  # it knows no sessions
                 raise OutdatedNode(self._data)
             case {"error": kind, "text": text}:
                 raise Refused(kind, text)
+            case {"release": _}:
+                pass
+            case _:
+                await self._require_release_0_8()
         channel = self.open(raw)
         await self._flush()
         return channel
+
+    async def _require_release_0_8(self) -> None:
+        """Check a node that does not name its release. One of 0.8 is the first to put its id into this answer."""
+        self.send(CHANNEL, Kind.REQUEST, pack({"do": "admission"}))
+        try:
+            answer = await self._next_message()
+        except ConnectionLost as lost:
+            raise ConnectionLost(lost.text, "nothing was done; start it again") from None
+        match answer:
+            case [_, Kind.END, {"id": _}]:
+                pass
+            case [_, Kind.ERROR, error]:
+                raise Refused.of(error)
+            case _:
+                raise OutdatedNode(self._data)
 
     def send(self, number: int, kind: Kind, value: Any) -> None:
         self._outgoing += frame(pack((number, kind, value)))

@@ -37,6 +37,7 @@ from gossamer.mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from gossamer.mesh.protocol.joining import UNREACHED as UNREACHED
 from gossamer.mesh.protocol.joining import Awaited
 from gossamer.mesh.protocol.record import PROTOCOL_VERSION as PROTOCOL_VERSION
+from gossamer.mesh.protocol.record import RELEASE as RELEASE
 from gossamer.mesh.state.disk.volume import CACHE_STORE as CACHE_STORE
 from gossamer.mesh.state.space import Space
 from gossamer.mesh.state.store import Store

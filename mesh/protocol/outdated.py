@@ -1,7 +1,7 @@
-"""Tracks the nodes that are refused because their protocol version is below ``OLDEST_VERSION``.
+"""Tracks the nodes that are refused because their release is too old (``MemberRecord.is_outdated``).
 
-The handshake is the same in all versions, so only a node's signed record shows its version. That comes from the node
-itself, or from a member with a lower ``OLDEST_VERSION``, which still admits it.
+The handshake is the same in all releases, so only a node's signed record shows its release. That comes from the node
+itself, or from a member of the previous release, which still admits it.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ from gossamer.mesh.protocol.members import (
 )
 from gossamer.mesh.protocol.outdated import OutdatedNodes
 from gossamer.mesh.protocol.reasons import DropReason
-from gossamer.mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, Keeping, MemberRecord, Status, decode, sign
+from gossamer.mesh.protocol.record import INCARNATION_MAX, Keeping, MemberRecord, Status, decode, sign
 from gossamer.transport.base import MILLISECOND, SECOND
 from gossamer.transport.errors import PeerFault, WrongVersion
 from gossamer.transport.identity import Identity, Mesh, NodeId
@@ -325,7 +325,7 @@ class Roster:
                 if not (record.left or set(record.addresses) <= set(self._record.addresses)):
                     # The record is from an earlier run, or from a process with a copy of this key. A dial shows which.
                     out.append(Connect(self.me, record.addresses))
-            elif record.version < OLDEST_VERSION and not record.left:
+            elif record.is_outdated and not record.left:
                 out += self._refuse(peer, record, now)
             elif news := self._learn(record, LEFT if record.left else ALIVE, "", now):
                 out += news
@@ -342,7 +342,7 @@ class Roster:
         return out
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:
-        """Refuse a running node whose version is too old.
+        """Refuse a running node whose release is too old.
 
         The callers do add such a node to the table if it is down or has left, since it may return upgraded.
         """
@@ -422,7 +422,7 @@ class Roster:
         if record.node != rumour.member or record.incarnation != rumour.incarnation or record.left:
             fault = PeerMisbehaved(peer, "a rumour must match its member record")
             return [Emit(fault), CloseLink(peer, "banned")]
-        if record.version < OLDEST_VERSION and state.is_present:
+        if record.is_outdated and state.is_present:
             return self._refuse(peer, record, now)
         out = self._learn(record, state, _cause_of(rumour), now)
         if not out or record.node not in self.table:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -15,9 +16,21 @@ from gossamer.transport.frame import parse
 from tests import inside
 from tests.mesh.state.format_5 import sales_in, some_sales
 
+# The gate needs an admitted version below the current one. These tests raise the current one if there is none.
+CURRENT = max(record.PROTOCOL_VERSION, record.OLDEST_VERSION + 1)
+
 
 class Asker(Extension):
     pass
+
+
+@pytest.fixture(autouse=True)
+def current_release() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(record, "PROTOCOL_VERSION", CURRENT)
+        patch.setattr(stored, "PROTOCOL_VERSION", CURRENT)
+        patch.setattr(stored, "VERSION", CURRENT.to_bytes(2, "big"))
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -26,7 +39,7 @@ def previous_release(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
-            patch.setattr(record, "PROTOCOL_VERSION", record.PROTOCOL_VERSION - name.startswith("old"))
+            patch.setattr(record, "PROTOCOL_VERSION", CURRENT - name.startswith("old"))
             return record.sign(*arguments, name=name, **options)
 
     monkeypatch.setattr(roster, "sign", sign)
@@ -108,7 +121,7 @@ def test_a_newcomer_learns_the_releases_of_absent_members_from_a_report(world: W
 
 
 def test_a_member_of_the_previous_release_takes_no_absent_one_for_older_than_itself(world: World) -> None:
-    """Otherwise its undos would wait for that member."""
+    """Otherwise it would hold features back for that member."""
     new, old = spawn(world, "new", "old")
     old.crash()
     restart(world, new)

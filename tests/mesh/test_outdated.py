@@ -1,24 +1,24 @@
-"""Nodes of releases before 0.6 are refused. Here a node's name gives its release: "old" is 0.5, "previous" is 0.6."""
+"""Nodes of releases before 0.8 are refused. Here a node's name gives its release: "old" is 0.7, "previous" is 0.8."""
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-from dataclasses import replace
 from typing import Any
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
 from gossamer import MeshUnreachable
 from gossamer.mesh.control import requests
 from gossamer.mesh.control.extension import ClientsExtension
-from gossamer.mesh.core import member_methods
 from gossamer.mesh.protocol import record, roster
 from gossamer.sim import SimNode, World
 from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.transport.identity import SIGNATURE_BYTES, NodeId
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 
-WAY = "upgrade all members through 0.6. From any release, you can also stop all and upgrade all"
+WAY = "members must run 0.8 or later: upgrade all through 0.8, one at a time, or stop all and upgrade all"
 
 
 def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
@@ -27,17 +27,37 @@ def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
 
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
-            patch.setattr(record, "PROTOCOL_VERSION", {old: 4, "previous": 5}.get(name, record.PROTOCOL_VERSION))
+            if name in (old, "previous"):
+                patch.setattr(record, "PROTOCOL_VERSION", 6)
+                patch.setattr(record, "RELEASE", None if name == old else 8)
             return record.sign(*arguments, name=name, **options)
 
     def receive(self: roster.Roster, *arguments: Any) -> Any:
         with monkeypatch.context() as patch:
-            if self.table.name_of(self.me) == "previous":
-                patch.setattr(roster, "OLDEST_VERSION", 4)
+            if self.table.name_of(self.me) in (old, "previous"):
+                patch.setattr(roster, "decode", lambda *given: replace(record.decode(*given), is_outdated=False))
             return on_records(self, *arguments)
 
     monkeypatch.setattr(roster, "sign", sign)
     monkeypatch.setattr(roster.Roster, "on_records", receive)
+
+
+@pytest.mark.parametrize(
+    ("version", "rest", "release", "is_outdated"),
+    [
+        (1, [], "0.2", True),
+        (5, ["", False, b"", "", ""], "0.6", True),
+        (6, ["", False, b"", "", ""], "0.7", True),
+        (6, ["", False, b"", "", "", 8], "0.8", False),
+        (6, ["", False, b"", "", "", 9], "0.9", False),
+        (99, ["", False, b"", "", "", "1.0", "a later field"], "newer", False),
+    ],
+)
+def test_the_record_of_each_release_is_read(version: int, rest: list[Any], release: str, is_outdated: bool) -> None:
+    node = NodeId(bytes(32))
+    body = msgspec.msgpack.encode([bytes(node), "ann", 1, False, [], version, True, *rest])
+    found = record.decode(node, body + bytes(SIGNATURE_BYTES))
+    assert (found.name, found.release, found.is_outdated) == ("ann", release, is_outdated)
 
 
 def refused(host: SimNode) -> list[str]:
@@ -54,7 +74,7 @@ def test_an_outdated_node_is_refused_and_named_until_its_upgrade(world: World, m
     (old,) = world.spawn(names=["old"])
     world.run_for(1.0)
     for _ in range(5) if others else ():
-        world.run_in(old, old.node.send("new", "over the member of 0.6"))
+        world.run_in(old, old.node.send("new", "over the member of 0.8"))
         world.run_for(2.0)
     world.run_for(130.0)
     assert refused(new) == ["old"]
@@ -83,15 +103,29 @@ def test_an_outdated_member_that_is_only_remembered_blocks_nothing(world: World,
     assert world.run(new.node.blobs.delete(world.run(new.node.blobs.put(b"tea"))))
 
 
-@pytest.mark.parametrize("release", ["0.4", "0.5", "0.6"])
-def test_a_client_refuses_an_outdated_member(world: World, monkeypatch, release: str) -> None:
-    member_of = member_methods.member_of
-    requests_in = requests.requests_in
-    monkeypatch.setattr(ClientsExtension, "protocol_version", 0)
-    if release == "0.4":
-        monkeypatch.setattr(member_methods, "member_of", lambda view: replace(member_of(view), machine=""))
-    if release == "0.5":
-        monkeypatch.setattr(requests, "requests_in", lambda modules: {**requests_in(modules), "table-get-many": None})
+def answer_without_release(monkeypatch: pytest.MonkeyPatch, *, version: int, knows_attach: bool) -> None:
+    monkeypatch.setattr(ClientsExtension, "release", 0)
+    monkeypatch.setattr(ClientsExtension, "protocol_version", version)
+    if not knows_attach:
+        requests_in = requests.requests_in
+        monkeypatch.setattr(requests, "requests_in", lambda modules: {**requests_in(modules), "attach": None})
+
+
+@pytest.mark.parametrize("version", [0, 6], ids=["0.6", "0.7"])
+def test_a_client_refuses_an_outdated_member(world: World, monkeypatch, version: int) -> None:
+    answer_without_release(monkeypatch, version=version, knows_attach=False)
     (old,) = start(world, 1, lambda agent: None)
-    with nullcontext() if release == "0.6" else pytest.raises(MeshUnreachable, match=f"wrong-version.*{WAY}"):
+    with pytest.raises(MeshUnreachable, match=f"wrong-version.*{WAY}"):
         connect(world, old)
+
+
+def test_a_client_uses_a_member_of_0_8_without_attaching_to_it(world: World, monkeypatch) -> None:
+    answer_without_release(monkeypatch, version=6, knows_attach=True)
+    (previous,) = start(world, 1, lambda agent: None)
+    client = connect(world, previous)
+
+    async def names() -> list[str]:
+        return [member.name for member in client.node.members()]
+
+    assert world.run_in(client, names()) == [previous.name]
+    assert not ClientsExtension.of(previous.node).is_attached

@@ -23,7 +23,6 @@ from gossamer.mesh.control.client.local_node import Admission
 from gossamer.mesh.control.link_session import LinkSession
 from gossamer.mesh.control.mesh_requests import Attach
 from gossamer.mesh.control.session import Channel, Lost
-from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.base import Env
 from gossamer.transport.upkeep import Upkeep
@@ -48,6 +47,8 @@ class Folder(Protocol):
 
 class FolderConnection(Connection):
     """Keeps a client connected to the node of ``folder``, and starts the node whenever no process runs it."""
+
+    keeps_receipts = True
 
     def __init__(self, folder: Folder, timeout_s: float, memory: Memory) -> None:
         self._folder = folder
@@ -149,12 +150,9 @@ class FolderConnection(Connection):
         """Return ``session`` if it leads to the directory's node. Another node may have taken its port meanwhile."""
         with ExitStack() as unusable, suppress(Lost):
             unusable.callback(session.close)
-            if self._admission.node_id in ("", str(session.link.peer)):
+            if self._admission.node_id == str(session.link.peer):
                 channel = session.open(msgspec.msgpack.encode(Attach(self._is_takeover)))
-                try:
-                    self.keeps_receipts = await channel.answer()
-                except NoSuchRequest:  # release 0.7 or earlier
-                    self.keeps_receipts = False
+                await channel.answer()
                 channel.close()
                 unusable.pop_all()
                 return session

@@ -10,9 +10,10 @@ from gossamer.transport.system.machine_ids import machine_ids
 from tests.mesh.cli.nodes import SHOP, Nodes, until
 
 OLDER = """
-import mesh.protocol.record
+from gossamer.mesh.protocol import record
 from tests.mesh.cli.shop import agent
-mesh.protocol.record.PROTOCOL_VERSION = 4
+record.PROTOCOL_VERSION = 6
+record.RELEASE = None
 """
 
 

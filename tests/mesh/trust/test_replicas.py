@@ -9,11 +9,9 @@ import pytest
 
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
 from gossamer.mesh.core.diagnosis import _trust
-from gossamer.mesh.core.replicas import Replicas
 from gossamer.mesh.extensions.registries.memory import MemoryRegistry
 from gossamer.mesh.trust import gate
 from gossamer.sim import World
-from gossamer.transport.errors import NeedsUpgrade
 from tests.mesh.trust.test_admission import alive, events, invited, meet, publish, through
 
 SEEDS = [*range(2), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))]
@@ -178,11 +176,3 @@ def test_a_replica_cannot_take_the_name_of_another_member(world: World) -> None:
     with pytest.raises(NotAdmitted, match=r"invited.*'worker-db'"):
         world.spawn(names=["db"], invite=world.invite("worker", replicas=2), **through(member))
     assert len(member.node.members()) == 1
-
-
-def test_a_replica_reports_the_refusal_of_a_member_that_knows_an_outdated_node(world: World, monkeypatch) -> None:
-    """Members of 0.4 refuse in this way."""
-    monkeypatch.setattr(Replicas, "objection", lambda *_: NeedsUpgrade)
-    (member,) = world.spawn()
-    with pytest.raises(NotAdmitted, match=r"upgrade.*retire"):
-        world.spawn(invite=world.invite("worker", replicas=2), **through(member))

@@ -10,7 +10,6 @@ import pytest
 from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UnknownTask
 from gossamer.mesh.extensions.tasks.cli.task_check import check_task
 from gossamer.sim import World, survives
-from tests.mesh import test_older_members
 from tests.test_docs import Reader, blocks
 
 
@@ -260,17 +259,6 @@ def test_an_effect_that_is_repeated_with_another_key_gets_another_undo(trips):
         await ctx.options(retries=1).step("flight", book)
 
     assert trips.settle(trips.start(trip)) == ("failed", ["0", "1", "-1", "-0"])
-
-
-def test_an_undo_does_not_wait_for_a_member_of_the_previous_release(monkeypatch):
-    async def trip(ctx: TaskContext):
-        await trips.leg(ctx, "flight")
-
-    test_older_members.previous_release.__wrapped__(monkeypatch)
-    with World(seed=1) as world:
-        trips = Trips(world, ["worker", "old", "desk"])
-        task = trips.start(trip)
-        assert trips.settle(task) == ("completed", ["flight"])
 
 
 @pytest.mark.parametrize(("fault", "text"), [("", ""), ("not repeatable", "KeyError"), ("misspelt", "no agent offers")])
