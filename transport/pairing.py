@@ -69,7 +69,7 @@ class Offer(_Message, frozen=True, tag=8):
     mesh: _Name
     invited: _Name
     tries_left: Annotated[int, Meta(ge=1, le=TRIES_MAX)]
-    age_ms: int = 0  # of the code; release 0.5 neither sends nor reads it
+    age_ms: int = 0  # of the code
 
 
 class Start(_Message, frozen=True, tag=9):

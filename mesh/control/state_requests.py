@@ -32,7 +32,7 @@ Level: TypeAlias = Literal["one", "quorum", "all"]
 
 
 class OnDisks(Struct, frozen=True):
-    """A confirmation level with ``disks``. An older node rejects this type, whereas it would ignore a new field."""
+    """A confirmation level with ``disks``."""
 
     level: Level
     disks: Annotated[int, Meta(ge=1)]

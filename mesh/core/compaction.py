@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from gossamer.mesh.base.errors import MeshError, NoHandler, StorageFault
+from gossamer.mesh.base.errors import MeshError, StorageFault
 from gossamer.mesh.core.disk_reads import Heads
 from gossamer.mesh.core.extension import UNREACHED, Context, Extension, Peer
 from gossamer.mesh.core.member_health import HEADS_MAX, LAG
@@ -21,7 +21,7 @@ ASK_S = 10.0
 STALLED_S = 30.0  # guess: a member whose lag has not shrunk for this long is compacted as it is
 POLL_S = 0.25
 
-OLDER = "it runs an earlier release. Upgrade it"
+OUTDATED = "it is refused, since it runs an earlier release. Upgrade it"
 OFFLINE = "it is offline. Start it, or wipe its disk and run `gossamer retire {}`"
 BEHIND = "it has not received all writes, and may lack a delete. Run `gossamer doctor` there"
 
@@ -120,8 +120,6 @@ class CompactionExtension(Extension):
         try:
             answer = await self.context.request(member, COMPACT_REQUEST, timeout=COMPACT_S)
             return msgspec.convert(answer, _Answer)
-        except NoHandler:
-            return _Answer([OLDER])
         except (MeshError, msgspec.ValidationError) as failed:
             return _Answer([str(failed) if self._is_online(member) else OFFLINE.format(member.short)])
 
@@ -136,7 +134,7 @@ class CompactionExtension(Extension):
                 is_late = self._is_online(member)
                 result.add(name, ["it came online meanwhile. Try again" if is_late else OFFLINE.format(member.short)])
         for name in context.outdated_nodes():
-            result.add(name, [OLDER])
+            result.add(name, [OUTDATED])
         if context.joining.misses_mesh() and not result.problems:
             result.add(context.members.name_of(context.id), [f"{UNREACHED}. Run `gossamer doctor`"])
 

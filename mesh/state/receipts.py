@@ -19,7 +19,7 @@ from gossamer.mesh.state.disk.other_records import Batch
 from gossamer.transport.base import SECOND, Env, Records, StorageFault, Timer
 from gossamer.transport.upkeep import UpkeepCall
 
-PREFIX = b"receipt/"  # in ``records.HINTS``, before the slot. Earlier releases ignore these keys
+PREFIX = b"receipt/"  # in ``records.HINTS``, before the slot
 HORIZON = b"receipts-horizon"  # in ``records.HINTS``
 NUMBER_BYTES = 8
 KEEP_NS = 600 * SECOND

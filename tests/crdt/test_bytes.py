@@ -155,7 +155,7 @@ def test_changes_no_correct_replica_writes_are_refused(body: bytes) -> None:
 @given(st.lists(st.tuples(st.sampled_from([0, 1, HLC_MAX]), st.booleans(), st.integers(1, 2)), max_size=4))
 @example([(HLC_MAX, False, 1), (HLC_MAX, False, 1), (1, True, 1)])
 def test_the_timestamps_of_an_accepted_frame_fit_a_change_and_a_snapshot(later: list[tuple[int, bool, int]]) -> None:
-    """Which frames are accepted is fixed, since members of 0.4 store and relay them."""
+    """Which frames are accepted is fixed, since stored logs may have any of them."""
     items = [[0, 0, [[4, "first", b"\x01", []]]]]
     stamp = 2
     is_valid = True

@@ -79,7 +79,7 @@ def compact(is_all: bool, data: Path | None, mesh: str | None, as_json: bool) ->
     space. No document changes. Ids, keys of nested containers, concurrent edits, blobs and earlier backups
     can remain. Records in the trash of a table remain too, so call its `empty_trash` first.
 
-    Exit 0 if all is erased, 1 if not, as when --all finds a member that is offline or runs an earlier release. The
+    Exit 0 if all is erased, 1 if not, as when --all finds a member that is offline or refused as too old. The
     JSON has the keys compacted and problems.
     """
     with client_of(data, mesh) as client:

@@ -141,7 +141,7 @@ def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -
             in_entries.close()
             _warn(answer.get("losses", []), fields["dry_run"])
             outcome |= answer
-    for warning in outcome.get("warnings", []):  # a node of 0.6 sends none
+    for warning in outcome["warnings"]:
         complain(warning)
     return outcome["losses"], outcome["restored"]
 

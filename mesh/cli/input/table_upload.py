@@ -27,7 +27,6 @@ from gossamer.mesh.control.session import PART_BYTES
 
 Mode: TypeAlias = Literal["replace", "update", "missing"]
 
-# Each mode has its own request, since an older node would ignore an option, and replace the records.
 REQUESTS: dict[Mode, str] = {"replace": "table-import", "update": "table-update", "missing": "table-import-missing"}
 PIPE_BYTES_MAX = 16 << 30  # more than a node accepts of usual rows; an endless pipe must not fill the disk
 
@@ -98,8 +97,7 @@ class TableUpload:
             rows = self._content.rows_of(refused)
             problems = [Problem(text, "make the record smaller", rows.get(index, 0)) for index, text in refused.items()]
             raise BadFile(problems, len(problems), self._content.unit)
-        # A node of 0.5 does not report which of these fields had other values.
-        return answer | {"reset": answer.get("reset", absent if answer["replaced"] else [])}
+        return {**answer, "reset": answer["reset"] if absent else []}  # the node reports it only for absent fields
 
     def _exchange(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
         answer: dict[str, Any] = {}

@@ -9,8 +9,8 @@ HEALTH_KEYS = ("behind", "disk", "keeper", "last_seen_s", "release", "retired")
 
 
 def is_finished(member: Mapping[str, Any]) -> bool:
-    """Whether a member has left and had no disk, like a finished script. A 0.5 node does not report disks."""
-    return member["state"] == "left" and member.get("disk") == "none" and not member.get("revoked")
+    """Whether a member has left and had no disk, like a finished script."""
+    return member["state"] == "left" and member["disk"] == "none" and not member.get("revoked")
 
 
 def health_cells(member: Mapping[str, Any]) -> dict[str, str]:

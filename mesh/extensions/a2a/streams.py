@@ -218,7 +218,7 @@ class StreamsExtension(Extension):
                         received.clear()
                         yield getattr(event, event.WhichOneof("payload"))
             except NoHandler:
-                raise UnsupportedOperationError(f"an older gateway runs the task {id}: poll GetTask") from None
+                raise UnsupportedOperationError(f"the gateway of the task {id} has stopped: poll GetTask") from None
             finally:
                 await pieces.aclose()
 

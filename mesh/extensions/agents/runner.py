@@ -350,7 +350,7 @@ class Runner:
             pause_s = self._pause_after(function, ask, raised)
             if not (isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step and ask.transfer):
                 raise
-            yield [RETRY_AFTER, raised.seconds, pause_s is not None and ask.knows_rate_limits]
+            yield [RETRY_AFTER, raised.seconds, pause_s is not None]
         finally:
             metrics.record(self._clock() - began, has_failed)
             if self._on_answered:

@@ -40,11 +40,11 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
     is_in_step: bool = False
     is_in_job: bool = False  # ``call_each`` makes it
-    knows_rate_limits: bool = False  # 0.6 would take a stream's shared RETRY_AFTER for an item
+    knows_rate_limits: bool = False  # equals ``is_in_step``. A provider of 0.8 shares a stream's pause only with it
     is_starved: bool = False  # for this and the next, see ``reserved_slots``
     may_yield: bool = False
     wants_traceback: bool = False
-    job: int = 0  # distinguishes the jobs of the sender; 0 from 0.6
+    job: int = 0  # distinguishes the jobs of the sender; 0 outside of a job
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):

@@ -44,7 +44,6 @@ RETRY_S = 2.0  # time for a link to open again
 # Members announce their agents and bridges at each start, so a restore does not need these spaces.
 ANNOUNCEMENTS = frozenset(space for manifest in MANIFESTS for space in manifest.member_spaces)
 OUTDATED = "the member is refused as outdated, so upgrade it or back it up on its own machine"
-UNCHECKED = "this backup may lack data of members that have left. To check that, upgrade %s"
 NO_BACKUPS = "the member does not serve backups, so back it up on its own machine"
 
 
@@ -217,20 +216,13 @@ async def _lacking(context: Context, included: Collection[NodeId], positions: se
     # A node that takes backups has the role admin, so it is in every private namespace.
     authorized = {id for private in context.private.values() for id in private.peers if id in included}
     authorized.update(filter(context.rights.may_write, included))
-    older = []
     for member in sorted(authorized, key=lambda id: (id != context.id, id)):
         try:
             reached = await _look_up(context, member, sorted({position.key for position in lacking}))
-        except NoHandler:
-            older.append(context.members.name_of(member))
         except (MeshError, msgspec.ValidationError) as failed:
             log.warning("cannot tell which data %s has: %s", context.members.name_of(member), failed)
         else:
             lacking = {position for position in lacking if reached.get(position.key, 0) < position.seq}
-    if lacking and older:
-        names = ", ".join(sorted(older))
-        log.warning(UNCHECKED, names)
-        return set()
     return lacking
 
 
@@ -251,15 +243,12 @@ async def _spaces_needing_writer(context: Context, included: Collection[NodeId])
     """Return the titles of the spaces with writes that the ``included`` members have only in a reader's snapshot."""
     rights = context.rights
     ranges = LogRanges()
-    unchecked = []
     # Readers come first. Logs only grow, so a write during this check cannot look as if the writers lacked it.
     for member in sorted(included, key=lambda id: (rights.may_keep(id), id != context.id, id)):
         if rights.may_keep(member) and not ranges.streams_with_gaps():
             break
         try:
             logs = await _logs_of(context, member)
-        except NoHandler:
-            unchecked.append(member)
         except (MeshError, TimeoutError, msgspec.ValidationError) as failed:
             log.warning("cannot tell which data %s has: %s", context.members.name_of(member), failed)
         else:
@@ -268,9 +257,6 @@ async def _spaces_needing_writer(context: Context, included: Collection[NodeId])
                 if title.split("/", 1)[-1] not in ANNOUNCEMENTS:
                     ranges.add(stream, actor, 0 if rights.vouches(member, title) else floor, head)
     titles = set(map(context.disk.title_of, ranges.streams_with_gaps()))
-    if titles and unchecked:
-        log.warning(UNCHECKED, ", ".join(sorted(map(context.members.name_of, unchecked))))
-        return []
     return sorted(titles, key=lambda title: (is_own_space(title), title))
 
 
@@ -286,7 +272,7 @@ async def _logs_of(context: Context, member: NodeId) -> list[tuple[str, str, int
 
 
 async def report_of(context: Context, member: NodeId) -> Report | None:
-    """Fetch a member's report. Returns None if it does not respond, or does not know the request."""
+    """Fetch a member's report. Returns None if it does not respond, or lacks this extension."""
     if member == context.id:
         return BackupExtension.of(context.node).report()
     try:

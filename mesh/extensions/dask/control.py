@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from gossamer.mesh.base.errors import AnswerLost, MeshError, NoHandler, NotReached, RequestTimeout
+from gossamer.mesh.base.errors import AnswerLost, MeshError, NotReached, RequestTimeout
 from gossamer.mesh.core.control_request import ControlQuery, Name
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.membership import Member
@@ -22,8 +22,6 @@ from gossamer.mesh.extensions.dask.protocol import Description
 
 class DaskMachines(ControlQuery, frozen=True, tag="dask-machines"):
     """The machines that offer workers. ``versions`` are those of a would-be caller, by default this node's."""
-
-    is_new = True
 
     versions: Name | None = None
 
@@ -59,8 +57,6 @@ async def _ask(context: Context, machine: Member, versions: str) -> dict[str, An
     try:
         answer = await context.request(machine.id, protocol.DESCRIBE, timeout=protocol.DESCRIBE_S)
         found = msgspec.convert(answer, Description)
-    except NoHandler:
-        return _details(Description(), "unknown", "its gossamer is older than 0.8, and reports no details")
     except (AnswerLost, NotReached, RequestTimeout):
         return _details(Description(), "unknown", "it does not answer: check that it is awake and on this network")
     except (MeshError, msgspec.ValidationError) as error:

@@ -5,7 +5,7 @@
     SOURCES  to the caller   streams the archive of the caller's modules.
     OUTPUT   to the caller   lines that the workers have printed.
     FLUSH    to the machine  the id of a cluster. Sends its output so far, and returns a ``Status``.
-    DESCRIBE to the machine  returns its ``Description``. Release 0.7 lacks it, and ignores the ``size`` of an order.
+    DESCRIBE to the machine  returns its ``Description``.
 
 The machine fetches the credentials with a request of its own, so that each side checks the role of the other.
 """

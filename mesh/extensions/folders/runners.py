@@ -145,8 +145,7 @@ async def wait_for_outcome(catalog: Catalog, runner: NodeId, stamp: int, timeout
     while True:
         with suppress(MeshError):
             if outcome := await context.request(runner, OUTCOME, stamp, timeout=POLL_S + ANSWER_S):
-                restarted = outcome.get("restarted")  # a runner of 0.6 does not report it
-                return {"version": outcome["version"], "error": outcome["error"], "restarted": restarted}
+                return {key: outcome[key] for key in ("version", "error", "restarted")}
         peer = context.peers.get(runner)
         if peer is not None and peer.state == "down" and context.clock() - peer.since > DOWN_S:
             return {"version": None, "error": "the runner went offline, and loads the folder when it returns"}

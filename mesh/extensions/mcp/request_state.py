@@ -4,7 +4,8 @@ The key is stored with the task. So every gateway has it, also after a restart o
 is not true of the SDK's key. The state needs no expiry and no principal: a question takes one answer, and only from the
 task's caller.
 
-Tasks that members or earlier releases have submitted have no key. Their HMAC detects only accidental changes.
+Tasks that members have submitted have no key, and stored ones may lack it.
+Their HMAC detects only accidental changes.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ INVALID = "requestState is not from this server; send it unchanged"
 
 
 class Round(msgspec.Struct, frozen=True):
-    """The content of ``requestState``. A form from before release 0.6 has no ``mac``, and its task has no key."""
+    """The content of ``requestState``."""
 
     task: str
     question: str
@@ -39,9 +40,7 @@ class Round(msgspec.Struct, frozen=True):
             raise MCPError(types.INVALID_PARAMS, INVALID) from None
 
     def verify(self, key: str) -> None:
-        """Raise ``MCPError`` if the HMAC is wrong, or is missing although the task has a key."""
-        if not self.mac and not key:
-            return
+        """Raise ``MCPError`` if the HMAC is wrong or missing."""
         if not hmac.compare_digest(self.mac.encode(), self._mac(key).encode()):
             raise MCPError(types.INVALID_PARAMS, INVALID)
 

@@ -37,7 +37,6 @@ from gossamer.mesh.extensions.mcp.names import ANSWER, ToolNames
 from gossamer.mesh.extensions.mcp.progress import Progress
 from gossamer.mesh.extensions.mcp.request_state import Round
 from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
-from gossamer.mesh.extensions.tasks.journal.entries import StepTry
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
 from gossamer.mesh.messaging.content.part import Part
 from gossamer.transport.tasks import start_later
@@ -84,19 +83,18 @@ def answer_tool(name: str) -> types.Tool:
 class _Files:
     """The files that a task has emitted, up to ``VALUE_BYTES_MAX`` in all. The others are only counted."""
 
-    kept: list[tuple[Part, StepTry | None]] = field(default_factory=list)  # each with the try that emitted it
+    kept: list[tuple[Part, tuple[str, int] | None]] = field(default_factory=list)  # each with its step's try
     size: int = 0
     omitted: int = 0
 
     def add(self, event: Event, emitted: Any) -> None:
-        # The control socket of an earlier release names no tries.
-        if voided := getattr(event, "voided", ()):
+        if voided := event.voided:
             self.size -= sum(len(msgspec.msgpack.encode(part)) for part, step_try in self.kept if step_try in voided)
             self.kept = [(part, step_try) for part, step_try in self.kept if step_try not in voided]
         for part in filter(is_file, parts_in(emitted)):
             self.size += len(msgspec.msgpack.encode(part))
             if self.size <= VALUE_BYTES_MAX:
-                self.kept.append((part, getattr(event, "step_try", None)))
+                self.kept.append((part, event.step_try))
             else:
                 self.omitted += 1
 
@@ -138,7 +136,7 @@ class TaskCall:
         """Answer a question of a task, and wait for its result or its next question.
 
         ``notified`` is cancelled by a notification over HTTP. That only ends the wait, since clients send one at their
-        timeout. Other cancels end the task, as they have in every release.
+        timeout. Other cancels end the task.
         """
         given = msgspec.convert(arguments, Answer)
         if not given.wait and "answer" not in arguments:

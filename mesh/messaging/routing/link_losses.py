@@ -22,7 +22,7 @@ from gossamer.transport.errors import ValueRefused
 from gossamer.transport.identity import NodeId
 from gossamer.transport.link import EstablishedLink
 
-NOTICE = 0  # the number of a ``Reply`` that counts messages. No request has it, so members of protocol 4 ignore it
+NOTICE = 0  # the number of a ``Reply`` that counts messages. No request has it
 
 log = escaping_logger("gossamer.node")
 

@@ -23,7 +23,7 @@ from gossamer import Node
 from gossamer.crdt import Counter, Text
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
-from gossamer.mesh.control import data_directories, requests
+from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import NoNode
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
@@ -351,21 +351,6 @@ async def test_an_update_keeps_what_was_written_since_the_command_read_the_recor
             list, Client(Path("data")).exchange("table-update", parts, table="sales", outline=outline)
         )
         assert node.table("sales", Sale)["007"] == Sale("Café", Decimal(5), 3, tags={"a"})
-
-
-async def test_a_node_that_knows_no_update_replaces_nothing(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    requests_in = requests.requests_in
-    new = ("table-update", "table-look-up")
-    monkeypatch.setattr(
-        requests,
-        "requests_in",
-        lambda modules: {tag: kind for tag, kind in requests_in(modules).items() if tag not in new},
-    )
-    async with serving() as node:
-        node.table("sales", Sale).update(SALES)
-        assert await load(b"no,item,unit_price\n007,tea,5\n", "--id", "no", "--update") == 1
-        assert "restart the node" in capsys.readouterr().err
-        assert dict(node.table("sales", Sale)) == SALES
 
 
 @dataclass

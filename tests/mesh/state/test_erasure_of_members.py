@@ -18,6 +18,7 @@ from tests.mesh.state.test_erasure import (
     marks_of,
     small_blocks_and_no_secure_delete,  # noqa: F401 - a fixture
 )
+from tests.mesh.test_outdated import use_releases
 
 
 def compact_all(world, host) -> dict[str, str]:
@@ -137,13 +138,12 @@ def test_only_an_admin_compacts_other_members() -> None:
         assert not any(map(marks_on, hosts))
 
 
-def test_members_that_lack_the_request_or_have_just_crashed_are_named(monkeypatch) -> None:
+def test_members_that_are_refused_or_have_just_crashed_are_named(monkeypatch) -> None:
     with World(seed=1) as world:
         office, till = world.spawn(2, names=["office", "till"])
-        with monkeypatch.context() as patch:
-            patch.setattr(CompactionExtension, "open", lambda extension, context: None)
-            world.spawn(names=["old"])
-            world.run_for(10)
+        use_releases(monkeypatch)
+        world.spawn(names=["old"])
+        world.run_for(10)
         till.crash()
         problems = compact_all(world, office)
         assert problems.keys() == {"old", "till"}

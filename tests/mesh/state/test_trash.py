@@ -7,12 +7,11 @@ from random import Random
 import pytest
 
 from gossamer import Client, ControlSocket, InvalidValue, Node, RecordChange
-from gossamer.mesh.control import requests
 from gossamer.sim import World, converged
 from tests.crdt.test_table_trash import Issue, edit, issue
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.state.test_large_tables import CONFIG, SEEDS, Sale, require_queries, some_sales, state_of
-from tests.mesh.test_client_tables import Product, Shop
+from tests.mesh.test_client_tables import Product
 
 IDS = list(some_sales(range(5)))
 TEA = Product("tea", 3)
@@ -133,26 +132,6 @@ def test_a_blocking_client_and_its_node_share_the_trash():
             assert table.empty_trash(before=datetime(2020, 1, 1, tzinfo=UTC)) == 0
             assert table.empty_trash() == 1
             products.delete(id)
-
-
-def test_a_member_without_a_trash_deletes_nothing(monkeypatch):
-    async def delete_in_a_batch():
-        async with shop.host.node.batch() as batch:
-            batch.put(shop.products, "b", TEA)
-            batch.delete(products, "a")
-
-    known = requests.requests_in
-    lacking = dict.fromkeys(["trash-delete", "trash-revert", "trash-batch"])
-    monkeypatch.setattr(requests, "requests_in", lambda modules: known(modules) | lacking)
-    with World(seed=1) as world:
-        shop = Shop(world)
-        products = shop.host.node.table("products", Product, trash=True)
-        shop.run(products.put("a", TEA))
-        creation = RecordChange(id="a", old=None, new=TEA, member=None, local=True)
-        for delete in (products.delete("a"), products.revert(creation), delete_in_a_batch()):
-            with pytest.raises(ValueError, match="upgrade the member"):
-                shop.run(delete)
-        assert shop.run(products.select()) == {"a": TEA}
 
 
 @pytest.mark.parametrize("trash", [False, True])

@@ -26,7 +26,6 @@ WAIT_S = 120.0  # a node that has just started waits for the mesh, and a member 
 RECONNECT_S = 0.3  # while the node restarts, as a runner does at each push
 NAMED_MAX = 20  # in one line of output
 RESTART_MISSED = "the request to restart has not reached it. Push again"
-RESTART_UNKNOWN = "--restart needs gossamer 0.7 on the runner and on this machine's node. Restart the runner by hand"
 
 folder = click.Group("folder", help="Send a directory to other machines.")
 folder.command_class = Command
@@ -100,7 +99,7 @@ def push(
             complain(f"stored on {pushed['copies']} of {copies} members: no more with a disk and free space are online")
         for member in pushed["silent"]:
             complain(f"{member} does not answer", "that member gets this version when it reconnects")
-        for caller, function in pushed.get("jobs", ()):  # a node of 0.6 reports none
+        for caller, function in pushed["jobs"]:
             complain(f"{caller} is running a job (call_each of {function!r}), whose remaining items use this version")
         _print_audience(pushed, out)
         runners = _wait_for_runners(client, pushed, timeout, restart, out)
@@ -147,12 +146,12 @@ def _wait_for_runners(
             outcome = _ask_outcome(client, id, pushed["stamp"], deadline)
         if outcome["error"] is None and outcome["version"] != pushed["version"]:
             outcome["error"] = "a later push has replaced this one"
-        restarted = outcome.pop("restarted", None)
+        restarted = outcome.pop("restarted", None)  # missing if the runner has not answered
         if outcome["error"] is None and restart and not restarted:
-            outcome["error"] = RESTART_UNKNOWN if restarted is None else RESTART_MISSED
+            outcome["error"] = RESTART_MISSED
         label = f"{pushed['name']}@{outcome['version']}"
         if outcome["error"] is None:
-            unchanged = " (unchanged, not restarted)" if restarted is False else ""
+            unchanged = " (unchanged, not restarted)" if not restarted else ""
             out.note(escape(f"{name}: runs {label}{unchanged}"))
         else:
             kept = f", and keeps {label}" if outcome["version"] else ""

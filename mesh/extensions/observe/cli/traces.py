@@ -42,7 +42,7 @@ def trace(id: str | None, failed: bool, limit: int, data: Path | None, mesh: str
     else:
         out.value(answer, "\n".join(tree_lines(answer)))
     if answer["missing"] and not as_json:
-        complain(f"no spans from {', '.join(answer['missing'])}: down, slow, older, or in a private namespace")
+        complain(f"no spans from {', '.join(answer['missing'])}: down, slow, or in a private namespace")
     if (answer.get("incomplete") or failed or answer.get("traces") == []) and not as_json:
         complain(INCOMPLETE, "for failed tasks see gossamer task list --state failed" if failed else "")
 

@@ -24,7 +24,7 @@ HELD_MAX = 4000  # ids in one message
 
 Id: TypeAlias = Annotated[str, Meta(max_length=256)]
 # Namespace, agent, task, and how many of them it can begin. A plain tuple, which a message carries without conversion.
-# During a rate limit the count is negated: those slots are only for takeovers. Release 0.6 reads that as no slot.
+# During a rate limit the count is negated: those slots are only for takeovers.
 Free: TypeAlias = tuple[str, str, str, int]
 
 

@@ -114,10 +114,6 @@ class LogWriter:
 
     def add(self, change: Change) -> None:
         """Queue a local change for signing. The document has applied it already."""
-        if change.what.is_absolute:
-            # Protocol version 2 reads an absolute timestamp only from the header of a frame. Such a node is refused
-            # here, but may get the frame from a member that admits it, and would store a different state.
-            self.seal()
         self._batcher.add(change.item(), change.seq, change.count, change.hlc)
 
     def keep_name(self) -> None:

@@ -116,11 +116,10 @@ async def test_only_the_copies_of_members_in_the_backup_count(sites: Sites, monk
         with pytest.raises(BackupError, match=LACKS_SHOP):
             await laptop.backup(sites.file, all=True, skip=["laptop", office.name])
 
-        monkeypatch.setattr(
-            "gossamer.mesh.extensions.backup.collect.LOOK_UP_REQUEST", "mesh/unknown"
-        )  # as in release 0.6
-        assert (await laptop.backup(sites.file, all=True, skip="laptop")).left == ("shop",)
-        assert "To check that, upgrade hub, office" in caplog.text
+        monkeypatch.setattr("gossamer.mesh.extensions.backup.collect.LOOK_UP_REQUEST", "mesh/unknown")
+        with pytest.raises(BackupError, match=LACKS_SHOP):
+            await laptop.backup(sites.file, all=True, skip="laptop")
+        assert "cannot tell which data office has" in caplog.text
 
 
 @pytest.mark.parametrize(("name", "value"), [("POSITIONS_NOTE", "mesh/lost"), ("POSITIONS_MAX", 0)])

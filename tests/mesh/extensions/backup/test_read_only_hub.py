@@ -186,8 +186,6 @@ async def test_a_backup_of_the_hub_alone_succeeds_while_it_has_the_frames(sites:
         await compact_hub(sites)
         with pytest.raises(BackupError, match=f"{LACKS_SHOP}, and no writer"):
             await laptop.backup(sites.file, all=True, skip="laptop")
-        monkeypatch.setattr("gossamer.mesh.extensions.backup.collect.LOGS_REQUEST", "mesh/unknown")  # as in release 0.6
-        assert (await laptop.backup(sites.file, all=True, skip="laptop")).left == ("shop",)
 
 
 @pytest.mark.parametrize("form", ["name", "short id", "id"])

@@ -29,9 +29,9 @@ def measurements(monkeypatch):
     return made
 
 
-def test_the_list_marks_machines_that_are_unusable_old_or_silent(measurements):
+def test_the_list_marks_machines_that_are_unusable_starting_or_silent(measurements):
     with World(seed=1) as world:
-        desk, laptop, old = world.spawn(3)
+        desk, laptop, starting = world.spawn(3)
 
         def rows(**fields):
             found = world.run_in(desk, DaskMachines(**fields).answer(desk.node))
@@ -40,12 +40,12 @@ def test_the_list_marks_machines_that_are_unusable_old_or_silent(measurements):
         assert rows() == {}
         DaskExtension.of(laptop.node).budget = Budget(cores_max=4, resources="GPU=1")
         laptop.node.add(machine.agent)
-        old.node.add(Agent("dask", type=protocol.AGENT_TYPE))  # as in 0.7, it cannot describe itself
+        starting.node.add(Agent("dask", type=protocol.AGENT_TYPE))  # it has no handlers yet
         world.run_for(3)
 
         expected = {"state": "idle", "cores": 4, "memory_bytes": 32 * GIB, "resources": {"GPU": 1}, "dask": "2026.1"}
         assert expected.items() <= rows()[laptop.name].items()
-        assert (rows()[old.name]["state"], rows()[old.name]["cores"]) == ("unknown", None)
+        assert (rows()[starting.name]["state"], rows()[starting.name]["cores"]) == ("unknown", None)
 
         unusable = rows(versions="Python 3.9 and distributed 2026.1")[laptop.name]
         assert unusable["state"] == "unusable"
@@ -53,7 +53,7 @@ def test_the_list_marks_machines_that_are_unusable_old_or_silent(measurements):
         assert "not installed here" in rows(versions="Python 3.9 without distributed")[laptop.name]["problem"]
         assert len(measurements) == 1
 
-        with world.partition([desk], [laptop, old]):
+        with world.partition([desk], [laptop, starting]):
             silent = rows()[laptop.name]
         assert silent["state"] == "unknown"
         assert silent["problem"].startswith("it does not answer: check")

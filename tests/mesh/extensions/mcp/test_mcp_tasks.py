@@ -26,6 +26,7 @@ from gossamer import Agent, Node, Part, TaskContext
 from gossamer.mesh.control.server import ControlServer
 from gossamer.mesh.extensions.http.callers import Caller
 from gossamer.mesh.extensions.mcp.forms import form_for
+from gossamer.mesh.extensions.mcp.request_state import Round
 from gossamer.mesh.extensions.mcp.server import MCPGateway
 from gossamer.mesh.extensions.mcp.task_tools import ROUNDS_MAX
 from gossamer.mesh.extensions.tasks.journal.values import answer_schema, check_answer
@@ -183,7 +184,10 @@ async def test_a_form_counts_at_any_gateway_but_only_with_its_unchanged_state() 
 
             keyless = await nodes[0].submit("quiz", {"count": 1})
             await anext(event async for event in keyless.events() if event.state == "waiting_input")
-            assert text(await send(task=keyless.id, mac="")) == "5"
+            with pytest.raises(MCPError, match="requestState"):
+                await send(task=keyless.id, mac="")
+            form = Round(keyless.id, state["question"], state["after"], state["number"]).encode("")
+            assert text(await send(**json.loads(form))) == "5"
 
 
 @pytest.mark.slow

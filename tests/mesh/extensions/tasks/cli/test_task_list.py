@@ -49,7 +49,7 @@ def test_states() -> None:
             read_state(typed)
 
 
-def test_the_list_of_an_older_node_is_filtered_and_then_cut() -> None:
+def test_the_list_is_filtered_and_then_cut() -> None:
     for limit, ids, has_more in ((2, ["t1", "t3"], True), (3, ["t1", "t3", "t5"], False)):
         rows, is_cut = Filters(states=("failed",), since_ms=NOW_MS - 5000, limit=limit).apply({"tasks": ROWS})
         assert ([each["id"] for each in rows], is_cut) == (ids, has_more)
