@@ -71,7 +71,7 @@ class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ``first`` and ``last`` are the positions (``position_of``) of its first and last key. It has ``count`` entries, of
     which ``live`` have the flag ``LIVE``. ``is_notable`` is true if any has ``NOTABLE``. ``size`` is in bytes.
-    Data of release 0.5 leaves ``format`` out.
+    Stored data of format 5 leaves ``format`` out.
     """
 
     first: bytes

@@ -67,9 +67,9 @@ STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so t
 UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the table has got new blocks
 UNSAVED_MAX = 65_536  # changed rows that are, however large the table. This bounds the time of a commit
 WRITTEN_MAX = 1024  # ids that a commit lists by themselves, instead of all for which the blocks are out of date
-# Follows the definition of rows with scanned fields. Release 0.6 cannot update those, and so must not reuse them.
+# Follows the definition of rows with scanned fields. Stored indexes have it, so it is part of their format.
 WITH_SCANNED = b"+scanned"
-WITH_KEYLESS = b"+keyless"  # the same for rows that lack the keys of a new index, and release 0.7
+WITH_KEYLESS = b"+keyless"  # the same for rows that lack the keys of a new index
 
 Blocks = list[Sequence[Block]]  # the blocks of each map that the table reads
 

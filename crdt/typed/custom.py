@@ -23,7 +23,7 @@ ARRAY_KINDS = "biufcmMSU"  # kinds of dtypes whose bytes are the whole value: no
 class CustomType:
     """A codec: ``encode`` returns the type ``stored``, and ``decode`` takes it. ``schema`` overrides its schema.
 
-    ``keeps_others``: a value of another type is read as it is, since 0.5 stored anything under this annotation.
+    ``keeps_others``: a value of another type is read as it is, since stored data may have anything in such a field.
     """
 
     stored: Any

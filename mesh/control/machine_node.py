@@ -30,7 +30,7 @@ def machine_node() -> Path | None:
         recorded = state_folder() / (state_folder() / RECORD).read_text("ascii").strip()
         if (recorded / KEY_FILE).exists():
             return recorded
-    # Release 0.5 has left no record.
+    # A stored state folder may lack the record, or it may name a directory that was deleted.
     return next(iter(paired_directories()), None)
 
 

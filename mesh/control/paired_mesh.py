@@ -74,7 +74,7 @@ def mesh_of(data: Path) -> str:
 def find_machine_node() -> Path | None:
     """The machine's node, or else the first node here that has met other members, if all such share one mesh.
 
-    That is the only trace of a pairing on a machine that showed its code with release 0.5.
+    On the machine that showed the code, a stored state folder may have no other trace of the pairing.
     """
     if (recorded := machine_node()) is not None:
         return recorded

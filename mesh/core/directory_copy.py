@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -30,9 +29,8 @@ from gossamer.transport.system.private_files import create_private
 ARCHIVE = "archive.db"
 DATABASES = (STATE, ARCHIVE)
 REQUIRED_FILES = (KEY_FILE, STATE)
-# The files in a backup, besides those that match ``NOTE``. A node creates all others again when it starts.
+# The files in a backup. A node creates all others again when it starts.
 FILES = (*DATABASES, KEY_FILE, data_format.FILE)
-NOTE = re.compile(r"ignores-GOSSAMER_[\w.%-]+")  # see ``mesh.compat.cli.ignored_variables``
 STEP_BYTES = 4 << 20  # copied between two reports of progress
 SNAPSHOT_TRIES = 100  # attempts to begin reading both databases at the same moment
 
@@ -114,10 +112,7 @@ class DirectoryCopy:
             for name in DATABASES:
                 if (self._folder / name).exists():
                     self._settle(name)
-        notes = sorted(path.name for path in self._directory.iterdir() if NOTE.fullmatch(path.name))
-        for name in notes:
-            (self._folder / name).write_bytes(b"\n")  # only its name counts, but a backup has no empty files
-        paths = (self._folder / name for name in (*FILES, *notes))
+        paths = (self._folder / name for name in FILES)
         sizes = {path.name: path.stat().st_size for path in paths if path.exists()}
         self._files = {name: size for name, size in sizes.items() if size}
         if STATE not in self._files:

@@ -10,6 +10,7 @@ from gossamer.mesh.base.dangers import Danger
 from gossamer.mesh.base.dispatch import Handled
 from gossamer.mesh.base.errors import Closed, SpaceDropped
 from gossamer.mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage
+from gossamer.mesh.migrations.obsolete_files import remove_obsolete_files
 from gossamer.mesh.protocol.effects import Ended, Held, Slot
 from gossamer.mesh.protocol.facts import SpaceRemoved
 from gossamer.mesh.protocol.generations import read_stream
@@ -18,7 +19,6 @@ from gossamer.mesh.state.base import records
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.cutoffs import Cutoffs
 from gossamer.mesh.state.detached import Detachment
-from gossamer.mesh.state.disk.index_files import remove_old_indexes
 from gossamer.mesh.state.disk.journal import nothing
 from gossamer.mesh.state.disk.memory import MemoryStorage
 from gossamer.mesh.state.disk.other_records import Batch
@@ -201,7 +201,7 @@ class Spaces:
             self._preloaded[name] = Replica.load(self._services, self._owner, name)
         self._detachment.load_smallest(list(self._preloaded.values()))
         if (directory := directory_of(self._services.storage)) is not None:
-            remove_old_indexes(directory)
+            remove_obsolete_files(directory)
 
     def open(self) -> None:
         """Activate the spaces that ``read`` has loaded, and announce their logs. Raises ``StorageFault``."""

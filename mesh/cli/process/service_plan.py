@@ -148,7 +148,7 @@ def _named_node(node: Path, mesh: str | None) -> Path:
 
 
 def _unrecorded_start(data: Path) -> Start:
-    """Reconstruct the last start of a node that did not record it, because release 0.5 or a program ran it."""
+    """Reconstruct the last start of a node that did not record it, as when a program ran it."""
     complain(
         "the last start of this node has not recorded all its options",
         "if it needs any, such as --listen, give them: gossamer service install -- up OPTIONS",

@@ -24,7 +24,7 @@ class Target(msgspec.Struct, frozen=True):
     """One stored target. ``sent`` is the number of the last event that was sent to it.
 
     ``is_legacy``: a client of A2A 0.3 has registered it, and expects the whole task in that form.
-    ``namespace`` is that of its task. A target from before release 0.7 counts towards the default one.
+    ``namespace`` is that of its task. A stored target may lack it, and then counts towards the default one.
     """
 
     config: bytes

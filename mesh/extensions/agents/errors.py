@@ -29,7 +29,7 @@ class RetryAfter(TryAgain):
     ``call_each`` repeats the item. A durable message uses up one try.
     """
 
-    shared: bool = False  # an error that an earlier release has recorded lacks the field
+    shared: bool = False  # a stored error may lack the field
 
     def __init__(self, seconds: float | timedelta | str, *, shared: bool = False) -> None:
         if isinstance(seconds, str):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -24,7 +23,6 @@ from gossamer.mesh.messaging.content.received import Request
 
 ABSENT_REQUEST = "mesh/backup/absent"
 REPORT_REQUEST = "mesh/backup/report"
-FORMER_SCRATCH = "backup.tmp"  # in the data directory, where releases up to 0.6 made their copy
 LOGS_PER_ITEM = 256  # keeps each item of the response far below the limit of a message
 TURN_S = 10.0  # enough for a backup that was just cancelled to clean up
 SERVE_S = 86_400.0  # a reader that hangs does not keep the copy on this disk for longer
@@ -64,7 +62,6 @@ class BackupExtension(Extension):
         self._damaged_records = 0
         self._has_handed_over = False
         if self._directory is not None:
-            shutil.rmtree(self._directory / FORMER_SCRATCH, ignore_errors=True)  # left by a crash
             context.disk.remove_stale_copies()
             self._departures = Departures(context)
             self._key_copies = KeyCopies(context)

@@ -27,9 +27,10 @@ import msgspec
 from gossamer.mesh.base.errors import BackupError
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.version import own_version
-from gossamer.mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_directory
+from gossamer.mesh.core.directory_copy import FILES, REQUIRED_FILES, is_data_directory
 from gossamer.mesh.extensions.backup.age_keys import parse_recipients, read_identities
 from gossamer.mesh.extensions.backup.encryption import DecryptingReader, EncryptingWriter, is_encrypted
+from gossamer.mesh.migrations.obsolete_files import is_obsolete_in_backup
 from gossamer.transport.system.files import rename_new, replace, sync_folder
 from gossamer.transport.system.private_files import create_private, find_exposure
 
@@ -356,7 +357,7 @@ class BackupReader:
 
 def is_valid(member: BackupMember) -> bool:
     """Whether a member lists the files of a data directory, and no other. This also prevents path traversal."""
-    names = {name for name in member.files if not NOTE.fullmatch(name)}
+    names = {name for name in member.files if not is_obsolete_in_backup(name)}
     return set(REQUIRED_FILES) <= names <= set(FILES) and min(member.files.values()) > 0
 
 

@@ -24,7 +24,7 @@ class KeyCopy(msgspec.Struct, frozen=True):
     by: str
     count: int
     last_ms: int
-    last_id: str = ""  # finds a member that was renamed since; release 0.6 does not record it
+    last_id: str = ""  # finds a member that was renamed since; stored records may lack it
 
 
 class KeyCopies:

@@ -34,7 +34,7 @@ def store_unfinished(journal: Journal, stream: str, is_unfinished: bool) -> None
 
 
 def was_ready(storage: Records, stream: str) -> bool:
-    """Whether ``ready`` has returned for ``stream`` on this disk. Releases before 0.7 did not record that."""
+    """Whether ``ready`` has returned for ``stream`` on this disk. Stored data may lack that record."""
     with suppress(StorageFault):
         return storage.get(records.HINTS, records.ready_key(stream)) is not None
     return False

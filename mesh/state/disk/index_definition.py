@@ -29,9 +29,9 @@ from gossamer.crdt.typed.models import is_date_union
 from gossamer.mesh.base.own_code import is_own_code
 
 VERSION = b"2"  # raise it when the rows of an index change, or the rules by which records are read
-# Added for a model with a registered date or UUID. Only their keys differ from 0.6, so other indexes stay valid.
+# Added for a model with a registered date or UUID. Stored indexes without it have other keys for those.
 REGISTERED_VERSION = b".1"
-DATE_UNION_VERSION = b".2"  # the same for ``date | datetime``, where 0.7 could read one as the other
+DATE_UNION_VERSION = b".2"  # the same for ``date | datetime``, where they may have one as the other
 LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
 
 

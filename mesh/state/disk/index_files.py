@@ -24,7 +24,6 @@ MODELS = "models"
 LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 _SUFFIXES = ("", "-wal", "-shm")
 _MIRROR_FILES = "*/*.db*"
-_FILES_OF_0_5 = "*/*-*.db*"  # one for each table and model
 
 
 class IndexFiles:
@@ -89,21 +88,12 @@ class IndexFiles:
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def remove_old_indexes(directory: Path) -> None:
-    """Delete the files in which release 0.5 kept its indexes."""
-    _remove(directory, _FILES_OF_0_5)
-
-
 def remove_mirrors(directory: Path) -> None:
     """Delete the indexes of all spaces."""
-    _remove(directory, _MIRROR_FILES)
+    with contextlib.suppress(OSError):
+        for path in list((directory / FOLDER).glob(_MIRROR_FILES)):
+            path.unlink()
 
 
 def has_mirrors(directory: Path) -> bool:
     return any((directory / FOLDER).glob(_MIRROR_FILES))
-
-
-def _remove(directory: Path, pattern: str) -> None:
-    with contextlib.suppress(OSError):
-        for path in list((directory / FOLDER).glob(pattern)):
-            path.unlink()

@@ -1,6 +1,6 @@
 """Carries the schemas of tables through a backup, so that SQL can read a restored node before any program has run.
 
-They travel as records in the copy of the database, because earlier releases refuse a backup with further files. Those
+They travel as records in the copy of the database, because release 0.8 refuses a backup with further files. Those
 releases ignore the records.
 """
 
@@ -23,7 +23,7 @@ FOLDER_NAME = re.compile(rb"[0-9a-f]{16}")  # this also keeps a record from nami
 def pack_models(directory: Path, copy: sqlite3.Connection) -> None:
     """Store the schemas of a data directory in the ``copy`` of its database. Raises ``sqlite3.Error``."""
     with copy:
-        copy.execute(f"DROP TABLE IF EXISTS {TABLE}")  # a restore by an earlier release leaves its records
+        copy.execute(f"DROP TABLE IF EXISTS {TABLE}")  # a stored database may still have those of a restore
         for path in (directory / FOLDER).glob(f"*/{MODELS}"):
             with suppress(OSError):  # the node may have dropped the space meanwhile
                 key = path.parent.name.encode()

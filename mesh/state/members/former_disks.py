@@ -30,7 +30,7 @@ class FormerDisks:
         self._non_keepers = {NodeId(key.removeprefix(NON_KEEPER)) for key, _ in hints} & self._names.keys()
 
     def may_keep(self, node: NodeId) -> bool:
-        """False for a former member that is known to have had ``keeper=False``. Releases before 0.7 did not note it."""
+        """False for a former member that is known to have had ``keeper=False``. Stored data may lack the note."""
         return node not in self._non_keepers
 
     def names(self) -> dict[NodeId, str]:

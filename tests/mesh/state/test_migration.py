@@ -22,8 +22,8 @@ COUNT = 60
 
 @pytest.fixture
 def small_steps(monkeypatch):
-    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.migration.STEP_BYTES", 2000)
-    monkeypatch.setattr("gossamer.mesh.state.replica.compaction.migration.STEP_MULTIPLE", 0)
+    monkeypatch.setattr("gossamer.mesh.migrations.format_5.blocks.STEP_BYTES", 2000)
+    monkeypatch.setattr("gossamer.mesh.migrations.format_5.blocks.STEP_MULTIPLE", 0)
     monkeypatch.setattr("gossamer.mesh.state.replica.compaction.base.PAGED_COMMIT_BYTES", 1200)
 
 

@@ -443,7 +443,7 @@ class UndoRecorded(JournalEntry, frozen=True, tag="undo"):
 
 
 class UndoAwaited(JournalEntry, frozen=True, tag="undo awaited"):
-    """``ctx.undo`` waits for an upgrade of other members. Only release 0.6 writes it."""
+    """``ctx.undo`` has waited for an upgrade of other members. Stored journals may have it, and nothing writes it."""
 
     obstacle: str  # as text for people
 

@@ -513,7 +513,7 @@ def _on_ended(status: Status, entry: Ended) -> None:
         # Callers have seen the first end, whatever has become of its clean-up.
         entry = replace(shown, error="; ".join(filter(None, (shown.error, entry.error))), is_cleaning_up=False)
     elif status.request.is_resumable and not status.is_in_saga:
-        # After such an end, a node of protocol 3 would take the next start for a retry.
+        # In stored journals, a start after such an end is a retry, and not the rest of a clean-up.
         entry = replace(entry, is_cleaning_up=False)
     status.end = entry
     if not status.is_bare:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from gossamer import AuditConfig, ControlSocket, Node, NodeConfig, create_backup, restore_backup
 from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import NoNode, Refused
+from gossamer.mesh.core import directory_copy
 from gossamer.mesh.extensions.audit.extension import AuditExtension
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.nodes import Nodes
@@ -65,19 +67,47 @@ async def test_audit_verify_names_the_restore_that_has_shortened_a_log(tmp_path:
     assert done.returncode == 1 and "shortened" in done.stdout and "restored backup" in done.stdout
 
 
-def test_a_backup_has_the_name_of_the_node_and_the_notes_of_its_directory(tmp_path: Path) -> None:
+def test_a_backup_has_the_name_of_the_node_and_no_obsolete_file(tmp_path: Path) -> None:
     data = tmp_path / "a"
-    notes = {"ignores-GOSSAMER_NAME", "ignores-GOSSAMER_MESH-my%20shop"}
     with Node("ann", data=data, listen="127.0.0.1:0", discovery=False) as node:
-        for note in notes:
-            (data / note).touch()
+        (data / "ignores-GOSSAMER_NAME").touch()
         node.backup(tmp_path / "own")
         create_backup(tmp_path / "running", data)
     create_backup(tmp_path / "stopped", data)
     for file in ("own", "running", "stopped"):
         restored = tmp_path / f"from-{file}"
         restore_backup(tmp_path / file, restored, member="ann")
-        assert {path.name for path in restored.glob("ignores-*")} == notes
+        assert not [*restored.glob("ignores-*")]
+
+
+def test_a_stored_backup_with_notes_on_variables_is_restored(tmp_path: Path, monkeypatch) -> None:
+    notes = ("ignores-GOSSAMER_NAME", "ignores-GOSSAMER_MESH-my%20shop")
+    with node_in(tmp_path / "a") as node:
+        node.counter("n").increment()
+
+    def copy_with_notes(source: Path, target: Path, advance: object) -> None:
+        shutil.copy(source, target)
+        for note in notes:
+            target.with_name(note).write_bytes(b"\n")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(directory_copy, "_copy_file", copy_with_notes)
+        patch.setattr(directory_copy, "FILES", (*directory_copy.FILES, *notes))
+        create_backup(tmp_path / "file", tmp_path / "a")
+    assert notes[0].encode() in (tmp_path / "file").read_bytes()
+    restore_backup(tmp_path / "file", tmp_path / "new")
+    with node_in(tmp_path / "new") as node:
+        assert node.counter("n").value == 1
+
+
+def test_a_start_removes_obsolete_indexes_and_copies(tmp_path: Path) -> None:
+    obsolete = [tmp_path / "indexes/0a/sales-1f.db", tmp_path / "backup.tmp/state.db"]
+    current = tmp_path / "indexes/0a/mirror.db"
+    for path in (*obsolete, current):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    with node_in(tmp_path):
+        assert current.exists() and not any(path.exists() for path in obsolete)
 
 
 async def test_a_copied_key_is_logged_and_named_by_doctor_and_by_the_change_to_invitations(

@@ -1,8 +1,8 @@
-"""Migrates storage blocks from the format of release 0.5 to the current one, which is quicker to read.
+"""Migrates storage blocks from format 5 (release 0.5) to the current one, which is quicker to read.
 
 Each step is a compaction without frames: a new base with the same state, in which a few blocks are replaced. So it
-needs no report from other members, and a crash leaves the old base or the new one (``base.py``). A base may have blocks
-of both formats for any time.
+needs no report from other members, and a crash leaves the old base or the new one (``compaction/base.py``). A base may
+have blocks of both formats for any time.
 
 No entry changes, so an index has nothing to read again. It only records the new list of blocks.
 """

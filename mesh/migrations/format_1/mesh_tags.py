@@ -1,0 +1,22 @@
+"""Finds the mesh of a data directory of format 1, by the hash of the mesh's name that each frame has."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from gossamer.mesh.base.errors import DataOfAnotherMesh
+from gossamer.transport.frame import SignedFrame
+from gossamer.transport.identity import Mesh
+from gossamer.transport.mesh_keys import admission
+
+
+def check_tags(frames: Iterable[SignedFrame], mesh: Mesh, data: str) -> None:
+    """Raise ``DataOfAnotherMesh`` if the directory ``data`` has ``frames``, and none is of ``mesh``."""
+    tags = set()
+    for frame in frames:
+        if frame.mesh_tag == mesh.tag:
+            return
+        tags.add(frame.mesh_tag)
+    if tags:
+        default = admission("default", secret=None, open=True)
+        raise DataOfAnotherMesh(data, default.name if default.tag in tags else "", mesh.name)

@@ -1,0 +1,1 @@
+"""Reads data of format 5, whose blocks have no rows."""
