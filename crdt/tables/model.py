@@ -95,9 +95,6 @@ class Model:
         # After an error in a batch, each record is converted again. That must not repeat code of the program.
         self._reads_batches = not (self._needs_copy or self._needs_fitting or any(map(_has_code, converter.forms)))
         self._checks_batches = self._reads_batches and all(map(_has_only_scalars, self.forms.values()))
-        # Programs of 0.5 catch the exceptions of the validators in a flat attrs class.
-        is_flat = root.is_native and all(without_none(form).kind == "leaf" for form in self.forms.values())
-        self._passes_errors = is_flat and hasattr(self.cls, "__attrs_attrs__")
         self._defaults = UnstableDefaults(converter, self.converted) if converter.has_factories else None
 
     def plain(self, record: Any, sources: Sources) -> Value:
@@ -172,8 +169,6 @@ class Model:
         try:
             return self._converter.convert(plain)
         except Exception as error:
-            if self._passes_errors and not isinstance(error, Mismatch):
-                raise
             raise _invalid_value(error) from error
 
     def records(self, plains: list[Value]) -> list[Any] | None:

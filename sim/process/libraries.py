@@ -9,7 +9,7 @@ import os
 import platform
 import sys
 from collections.abc import Iterable, Iterator, MutableSet
-from functools import cache, partial
+from functools import cache
 from types import FunctionType
 from typing import Any
 
@@ -110,18 +110,8 @@ def _replace_loop(uvloop: Any) -> None:
 
     for name, function in (("run", run), ("new_event_loop", new_event_loop)):
         original = getattr(uvloop, name)
-        # A name that was imported earlier still refers to the original. Without isolation, that gives a real loop,
-        # on which tests for 0.7 may rely.
-        _change_in_place(original, partial(_if_world_is_isolated, function))
+        _change_in_place(original, function)  # a name that was imported earlier still refers to the original
         setattr(uvloop, name, dispatching(function, original))
-
-
-def _if_world_is_isolated(
-    function: Function, scheduler: Scheduler, original: Function, /, *args: Any, **options: Any
-) -> Any:
-    if scheduler.is_isolated:
-        return function(scheduler, original, *args, **options)
-    return original(*args, **options)
 
 
 def _change_in_place(target: Any, function: Function) -> None:

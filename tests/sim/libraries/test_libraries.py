@@ -60,9 +60,13 @@ REFUSED = [
     ),
     ("grpc", "import grpc; grpc.server(None).start()", "grpclib"),
     ("grpc", "import grpc; grpc.insecure_channel('app:50051')", "grpclib"),
+    ("grpc", "import grpc; grpc.insecure_channel('127.0.0.1:50051')", "grpclib"),
     ("grpc", "import grpc; grpc.aio.server()", "grpclib"),
     ("grpc", "import grpc; grpc.aio.insecure_channel('app:50051')", "grpclib"),
     ("gevent", "import gevent.socket; gevent.socket.socket()", "threads"),
+    ("gevent", "import gevent; gevent.spawn(int).join()", "threads"),
+    ("gevent", "from gevent import monkey; monkey.patch_all()", "threads"),
+    ("uvloop", "import asyncio, uvloop; uvloop.Loop().run_until_complete(asyncio.sleep(0))", "uvloop.run"),
 ]
 IN_BOTH_KINDS_OF_WORLD = """
 import sys
@@ -108,24 +112,6 @@ def test_what_needs_a_whole_process_is_refused_only_without_isolation(package, p
     assert len(refusals) == 1 and "isolated=True" in refusals[0]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("package", "script"),
-    [
-        ("gevent", "gevent.spawn(int).join()"),
-        ("gevent", "from gevent import monkey; monkey.patch_all()"),
-        ("uvloop", "uvloop.Loop().run_until_complete(asyncio.sleep(0))"),
-    ],
-)
-def test_a_loop_on_the_real_clock_is_refused_if_isolated_and_else_warns(package, script, tmp_path):
-    need(package)
-    (tmp_path / "app.py").write_text(f"import asyncio, {package}; {script}")
-    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, "app.py"]
-    output = subprocess.check_output(command, cwd=tmp_path, text=True)
-    assert output.count("refused:") == 1
-    assert re.search(f"refused: NotSimulated.*{package}.*not simulated: {package}", output, re.DOTALL)
-
-
 def test_psutil_sees_the_processes_of_its_host(tmp_path, monkeypatch):
     psutil = pytest.importorskip("psutil")
     monkeypatch.chdir(tmp_path)
@@ -169,10 +155,11 @@ import asyncio
 from uvloop import new_event_loop, run
 from gossamer.sim import World
 
-with World(isolated=True) as world:
-    first = world.host("first", lambda: new_event_loop().run_until_complete(asyncio.sleep(3600)))
-    second = world.host("second", lambda: run(asyncio.sleep(3600)))
-    world.run_until(lambda: first.exit_code == second.exit_code == 0, within=3700)
+for isolated in (True, False):
+    with World(isolated=isolated) as world:
+        first = world.host("first", lambda: new_event_loop().run_until_complete(asyncio.sleep(3600)))
+        second = world.host("second", lambda: run(asyncio.sleep(3600)))
+        world.run_until(lambda: first.exit_code == second.exit_code == 0, within=3700)
 assert type(new_event_loop()).__module__ == "uvloop"
 assert run(asyncio.sleep(0, "real")) == "real"
 """
