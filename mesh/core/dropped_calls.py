@@ -1,8 +1,8 @@
 """Raises an error if a synchronous function calls an async method of ``agent.node`` that is then never awaited.
 
 A plain function is one without ``async``. Most run in a thread in which ``agent.node`` is the blocking form, and
-returns no coroutines. The others, such as those that run on the loop, get the node through a proxy, which records
-each coroutine that the node or one of its objects returns.
+returns no coroutines. A hook with ``on_loop=True``, and a thread that an async function has started, get the node
+through a proxy instead, which records each coroutine that the node or one of its objects returns.
 
 A coroutine that has not begun may still be awaited: it may be on its way to the loop, or lie in a queue. So it counts
 as dropped only if the record has the last reference to it. Python's own warning comes from a finalizer, which cannot

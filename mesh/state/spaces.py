@@ -158,7 +158,7 @@ class Spaces:
 
         # The disk.
         self.batch = Batch(services.env, self.journal, self._seal_all)  # commits other records with the spaces' writes
-        self.receipts = Receipts(services.env, services.storage, self.journal, self.batch)
+        self.receipts: Receipts = Receipts(services.env, services.storage, self.journal, self.batch)
         self._disk_status = DiskStatus(services)
         self._detachment = Detachment(services, replicas)
         self.erasure = Erasure(services, replicas, self._detachment, self.receipts)

@@ -6,7 +6,6 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -71,17 +70,6 @@ class Configuration:
             from gossamer.mesh.cli.config.settings import settings_from
 
             ctx.params["settings"] = settings_from(settings)
-
-    def override(self, key: str, value: Any) -> None:
-        """Let child processes use ``value``. They still inherit the variable of ``key``, which the app may need."""
-        self._assignments += (f"{key}={value or ''}",)
-
-    def without_variable(self, key: str) -> Any:
-        """The value that the option ``key`` has by the file alone."""
-        for entry in from_file(self.file) if self.file else ():
-            if entry.value and self._keys.find(entry) == key:
-                return option_value(self.options[key], entry)
-        return self.options[key].to_info_dict()["default"]
 
     def _set_option(self, ctx: click.Context, option: click.Parameter, entry: ConfigEntry) -> None:
         name = str(option.name)

@@ -25,7 +25,7 @@ from gossamer.mesh.core.function_threads import HERE
 from gossamer.mesh.extensions.agents.agent import Agent, Function, Hook, Loop
 from gossamer.mesh.extensions.agents.call import Answered, Call, NotRun, Observers
 from gossamer.mesh.extensions.agents.errors import RetryAfter
-from gossamer.mesh.extensions.agents.hooks import Hooks
+from gossamer.mesh.extensions.agents.hooks import call_hook
 from gossamer.mesh.extensions.agents.job_activity import Job, JobActivity
 from gossamer.mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
 from gossamer.mesh.extensions.agents.metrics import CallMetrics
@@ -105,7 +105,6 @@ class Runner:
         self._start_ended = asyncio.Event()  # it is complete, or a hook has failed
         self._start_error: str | None = None
         self._rng = context.rng("backoff")
-        self._hooks = Hooks(agent)
 
     def entry(self) -> AgentEntry:
         is_ready = self._is_warm and self._is_healthy and not self.agent.problem
@@ -450,7 +449,7 @@ class Runner:
     async def _once(self, work: Hook) -> bool:
         """Run ``work``, and return whether it succeeded. An exception is logged."""
         try:
-            await self._hooks.call(work)
+            await call_hook(work)
         except Exception as error:
             log.exception("%s of the agent %r failed", work.name, self.agent.name)
             if work in (*self.agent.warmups, *self.agent.starts):
@@ -487,7 +486,7 @@ class Runner:
 
     async def _is_ready(self, check: Hook) -> bool:
         try:
-            return await self._hooks.call(check) is not False
+            return await call_hook(check) is not False
         except Exception:
             log.exception("%s of the agent %r failed: it gets no calls", check.name, self.agent.name)
             return False

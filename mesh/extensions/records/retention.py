@@ -36,7 +36,7 @@ class Retention:
         self._age_s = 0  # of the record that was evicted last
         self._reported_at = -inf
         self._warned_at = -inf
-        self.evicted = 0
+        self.evicted: int = 0
 
     async def run(self) -> None:
         """Count the index, and then remove records for as long as the node runs."""

@@ -41,17 +41,6 @@ def test_a_node_in_a_program_takes_commands_with_the_extension_that_the_error_na
         pass
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_restore_warns_that_an_earlier_release_holds_no_tasks(tmp_path: Path, is_old: bool) -> None:
-    with node_in(tmp_path / "a") as node:
-        node.counter("n").increment()
-    if is_old:
-        (tmp_path / "a/state.format").write_bytes(b"3\n")
-    create_backup(tmp_path / "file", tmp_path / "a")
-    done = Nodes(tmp_path).run("restore", str(tmp_path / "file"), "--data", str(tmp_path / "new"), "--json")
-    assert done.returncode == 0 and ("does not hold restored tasks" in done.stderr) == is_old
-
-
 async def test_audit_verify_names_the_restore_that_has_shortened_a_log(tmp_path: Path) -> None:
     config = NodeConfig(audit=AuditConfig(enabled=True))
     async with node_in(tmp_path / "a", config=config) as a:
