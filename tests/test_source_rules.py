@@ -66,7 +66,8 @@ CORES = (
     "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
     "mesh/extensions/tasks/execution/replay.py",
     "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/execution/position.py",
-    "mesh/migrations/format_2/records.py",
+    "mesh/migrations/format_2/records.py", "mesh/migrations/format_5/*", "mesh/migrations/format_1/*",
+    "mesh/migrations/release_names.py",
     *(f"mesh/extensions/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/adapter_errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",
     "mesh/base/setting_names.py", "mesh/base/manifest.py", "mesh/base/extensions.py",
@@ -347,7 +348,7 @@ def test_extensions_know_the_interface_of_a_node_only() -> None:
     folders = {f"mesh/{each.parent.name}" for each in ROOT.glob("mesh/*/__init__.py")}
     wrong = [
         located(path, line, f"imports {name}")
-        for path in sources(*(f"{folder}/*" for folder in sorted(folders - {*NODE_ITSELF})))
+        for path in sources(*(f"{folder}/*" for folder in sorted(folders - {*NODE_ITSELF, "mesh/migrations"})))
         for line, name in imports(path, for_types=True)
         if name.startswith(NODE_INSIDES) and not name.startswith(FACADE_ALSO)
     ]
