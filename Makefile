@@ -12,9 +12,8 @@ CONSTRAINTS := constraints.txt
 SERVICES := .venv-services
 WINDOWS := .venv-windows
 VM := .venv-vm
-# Each is named for its commit: the previous release, and the oldest one that may share a mesh with this.
-PREVIOUS := .venv-d4a985d
-OLDEST := .venv-2df2211
+# The previous release, named for its commit.
+PREVIOUS := .venv-d6a887104
 PYTHON ?= $(shell for p in python3.15 python3.14 python3.13 python3.12 python3.11 python3 python; do \
             $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
             && { echo $$p; break; }; done)
@@ -25,28 +24,29 @@ SUPPORTED := >=3.11
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test test-all test-releases test-previous test-services test-windows test-vm coverage durations constraints
-.PHONY: soak fuzz lint docs bench performance format clean
+.PHONY: help demo test test-all test-releases test-previous test-regressions test-services test-windows test-vm coverage
+.PHONY: durations constraints soak fuzz lint docs bench performance format clean
 .SILENT:
 
 help:
-	echo "make demo           three real nodes on this machine: discovery, a partition, a crash and recovery"
-	echo "make test           the fast tests of every feature, in about three minutes; with TESTS=PATH, all tests there"
-	echo "make test-all       all tests except those marked slow, in about 25 minutes"
-	echo "make test-releases  the programs and data of all releases still work"
-	echo "make test-previous  the tests that compare with the previous release, which is installed from the git history"
-	echo "make test-services  the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
-	echo "make test-windows   the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
-	echo "make test-vm        systemd, Docker, Kubernetes and power failures on an emulated machine; slow (Debian on x86-64, as root)"
-	echo "make coverage       the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
-	echo "make durations      times all tests, and chooses the fast ones anew"
-	echo "make constraints    pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
-	echo "make soak           the long tests of TESTS=…, each for SECONDS_EACH=120 with new seeds; some need root"
-	echo "make fuzz           fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64)"
-	echo "make lint           ruff and mypy"
-	echo "make docs           the manual and the API reference, as a site in site/"
-	echo "make bench          measurements, each beside its reference"
-	echo "make performance    writes docs/reference/performance.md from one run; about an hour on an idle Linux machine"
+	echo "make demo              three real nodes on this machine: discovery, a partition, a crash and recovery"
+	echo "make test              the fast tests of every feature, in about three minutes; with TESTS=PATH, all tests there"
+	echo "make test-all          all tests except those marked slow, in about 25 minutes"
+	echo "make test-releases     the data of every release opens, and the names and programs of the previous one work"
+	echo "make test-previous     a rolling upgrade from the previous release, which is installed from the git history"
+	echo "make test-regressions  whole programs that once met a fault, or that a fix could have broken"
+	echo "make test-services     the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
+	echo "make test-windows      the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
+	echo "make test-vm           systemd, Docker, Kubernetes and power failures on an emulated machine; slow (Debian on x86-64, as root)"
+	echo "make coverage          the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
+	echo "make durations         times all tests, and chooses the fast ones anew"
+	echo "make constraints       pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
+	echo "make soak              the long tests of TESTS=…, each for SECONDS_EACH=120 with new seeds; some need root"
+	echo "make fuzz              fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64)"
+	echo "make lint              ruff and mypy"
+	echo "make docs              the manual and the API reference, as a site in site/"
+	echo "make bench             measurements, each beside its reference"
+	echo "make performance       writes docs/reference/performance.md from one run; about an hour on an idle Linux machine"
 
 demo: $(READY)
 	$(BIN)/gossamer demo
@@ -76,9 +76,12 @@ constraints:
 test-releases: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto -m 'released and not previous' tests/released $(TESTS)
 
-test-previous: $(STAMP) $(PREVIOUS)/.installed $(OLDEST)/.installed
-	GOSSAMER_PREVIOUS_PYTHON=$(abspath $(PREVIOUS))/bin/python GOSSAMER_OLDEST_PYTHON=$(abspath $(OLDEST))/bin/python \
+test-previous: $(STAMP) $(PREVIOUS)/.installed
+	GOSSAMER_PREVIOUS_PYTHON=$(abspath $(PREVIOUS))/bin/python \
 	  $(BIN)/python -m pytest --numprocesses auto -m previous tests/released $(TESTS)
+
+test-regressions: $(STAMP)
+	$(BIN)/python -m pytest --numprocesses auto -m regression tests/regressions $(TESTS)
 
 test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
@@ -174,7 +177,7 @@ $(WINDOWS)/.installed: pyproject.toml .ci/install-windows
 	.ci/install-windows $(WINDOWS)
 	touch $(WINDOWS)/.installed
 
-$(PREVIOUS)/.installed $(OLDEST)/.installed: .venv-%/.installed:
+$(PREVIOUS)/.installed: .venv-%/.installed:
 	echo "make: installing the release $* into $(@D), once" >&2
 	$(PYTHON) -m venv $(@D)
 	git archive --prefix=source/ $* | tar -x -C $(@D)

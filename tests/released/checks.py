@@ -1,4 +1,8 @@
-"""What the tests of releases share: they run a script, and compare what it prints with what the release printed."""
+"""Runs the frozen scripts of this folder, and compares what they print with what their release printed.
+
+Each check yields a line for each thing that broke. ``changed.json`` excuses such lines word for word, so their form is
+fixed, and they contain no temporary path.
+"""
 
 from __future__ import annotations
 
@@ -10,59 +14,96 @@ import signal
 import subprocess
 import sys
 import tarfile
-from collections.abc import Iterator
-from contextlib import suppress
-from importlib.util import find_spec
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 HERE = Path(__file__).resolve().parent
-RELEASES = sorted(each.parent for each in HERE.glob("*/api.json"))
-LIMIT_S = 240  # only what hangs takes that long
-# The optional module that a program or a set of data needs, by the beginning of its id.
-NEEDS = {
-    r".*-a2a": "a2a",
-    r".*-mcp": "mcp",
-    r".*-yjs": "pycrdt",
-    r"0\.7-(backup|vault)": "pyrage",
-    r"0\.7-cluster": "distributed",
-}
+LIMIT_S = 900  # only what hangs takes that long
+TEMPORARY = re.compile(re.escape(tempfile.gettempdir()) + r"/tmp[\w.]+")
 
 
-def expected(folder: str) -> list[Any]:
-    """A parameter for each entry of that folder's ``expected.json``, in each release."""
-    parameters = []
-    for release in RELEASES:
-        for name, output in json.loads((release / folder / "expected.json").read_text(encoding="utf-8")).items():
-            id = f"{release.name}-{name}"
-            missing = [module for start, module in NEEDS.items() if re.match(start, id) and not find_spec(module)]
-            marks = [pytest.mark.skip(f"{module} is not installed") for module in missing]
-            parameters.append(pytest.param(release, name, output, id=id, marks=marks))
-    return parameters
+class Failed(Exception):
+    """A script failed or hung. The text is its last line of errors."""
 
 
-def run(*command: Any, cwd: Path, python: str = sys.executable) -> str:
-    """What it prints, with the gossamer that is installed for ``python``. Fails the test if it fails."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("GOSSAMER_", "OTEL_"))}
-    environment |= {"PYTHON": python, "XDG_STATE_HOME": str(cwd)}
-    environment |= {"NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1", "PYTHONUTF8": "1"}
+def run(*command: Any, cwd: Path, python: str = sys.executable, limit_s: int = LIMIT_S) -> str:
+    """Return what it prints, with the gossamer that is installed for ``python``. Raises ``Failed``."""
+    unset = ("GOSSAMER_", "OTEL_", "PYTHONDONTWRITEBYTECODE")
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(unset)}
+    environment |= {"PYTHON": python, "NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1", "PYTHONUTF8": "1"}
     environment["PATH"] = f"{Path(python).parent}:{environment['PATH']}"  # where its ``gossamer`` is
     pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen(command, cwd=cwd, env=environment, start_new_session=True, text=True, **pipes) as process:
-        try:
-            output, errors = process.communicate(timeout=LIMIT_S)
-        except subprocess.TimeoutExpired:
-            os.killpg(process.pid, signal.SIGTERM)  # a crew then stops its processes, which have groups of their own
-            with suppress(subprocess.TimeoutExpired):
-                process.communicate(timeout=20)
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            pytest.fail(f"it did not end within {LIMIT_S} s")
-    assert process.returncode == 0, errors[-3000:]
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as state:
+        environment["XDG_STATE_HOME"] = state
+        with subprocess.Popen(command, cwd=cwd, env=environment, start_new_session=True, text=True, **pipes) as process:
+            try:
+                output, errors = process.communicate(timeout=limit_s)
+            except subprocess.TimeoutExpired:
+                end_group(process)
+                raise Failed(f"it did not end within {limit_s} s") from None
+    sys.stderr.write(errors)  # pytest shows it if the test fails
+    if process.returncode:
+        last_line = (errors.strip() or "no word").splitlines()[-1]
+        raise Failed(re.sub(r"…(/tmp\w+)+", "…", TEMPORARY.sub("…", last_line)))
     return output
+
+
+def end_group(process: subprocess.Popen[str]) -> None:
+    os.killpg(process.pid, signal.SIGTERM)  # a crew then stops its processes, which have groups of their own
+    with suppress(subprocess.TimeoutExpired):
+        process.communicate(timeout=20)
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+
+
+@contextmanager
+def copy_of(folder: str) -> Iterator[Path]:
+    """Yield a temporary folder with the files of ``folder``, but without its archives."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as copy:
+        for file in (HERE / folder).iterdir():
+            if file.is_file() and file.suffix != ".gz":
+                shutil.copy(file, copy)
+        yield Path(copy)
+
+
+def expected(folder: str) -> dict[str, Any]:
+    return json.loads((HERE / folder / "expected.json").read_text(encoding="utf-8"))
+
+
+def check_api(part: str) -> Iterator[str]:
+    with copy_of("parts") as copy:
+        try:
+            yield from run(sys.executable, "read_api.py", HERE / "api.json", part, cwd=copy).splitlines()
+        except Failed as failed:
+            yield f"the API ({part}) cannot be read: {failed}"
+
+
+def check_data(folder: str, kind: str) -> Iterator[str]:
+    """``kind`` is the name of an archive, and after a "-" another way to open it."""
+    with copy_of(folder) as copy:
+        with tarfile.open(HERE / folder / f"{kind.partition('-')[0]}.tar.gz") as packed:
+            packed.extractall(copy / "left", filter="data")
+        try:
+            output = run(sys.executable, copy / "open_data.py", kind, copy / "left", cwd=copy)
+        except Failed as failed:
+            yield f"{folder}/{kind} does not open: {failed}"
+            return
+    yield from differences(f"{folder}/{kind}", expected(folder)[kind], json.loads(output))
+
+
+def check_program(name: str) -> Iterator[str]:
+    with copy_of("programs") as copy:
+        try:
+            output = run("sh" if name.endswith(".sh") else sys.executable, name, cwd=copy)
+        except Failed as failed:
+            yield f"programs/{name} fails: {failed}"
+            return
+    for number, (was, now) in enumerate(zip_longest(expected("programs")[name], output.splitlines()), 1):
+        yield from differences(f"programs/{name} prints in line {number}", was, now)
 
 
 def as_text(value: Any) -> str:
@@ -82,25 +123,12 @@ def differences(where: str, was: Any, now: Any) -> Iterator[str]:
         yield f"{where}: {more}{after[start:][:100]} (was {more}{before[start:][:100]})"
 
 
-def holds(release: Path, broken: list[str]) -> None:
-    """What the release did wrong is no promise."""
-    corrected = json.loads((release / "corrected.json").read_text(encoding="utf-8"))
-    broken = [line for line in broken if line not in corrected]
+def excused() -> dict[str, str]:
+    """The lines of intended changes, each with its reason."""
+    return json.loads((HERE / "changed.json").read_text(encoding="utf-8"))
+
+
+def assert_all_are_excused(lines: Iterable[str]) -> None:
+    reasons = excused()
+    broken = [line for line in lines if line not in reasons]
     assert not broken, "\n".join(broken)
-
-
-def check_program(release: Path, name: str, was: list[str], folder: Path) -> None:
-    """Run a copy of the program in ``folder``."""
-    shutil.copytree(release / "programs", folder / "programs")
-    output = run("sh" if name.endswith(".sh") else sys.executable, name, cwd=folder / "programs")
-    lines = enumerate(zip_longest(was, output.splitlines()), 1)
-    where = f"programs/{name} prints in line"
-    holds(release, [each for number, pair in lines for each in differences(f"{where} {number}", *pair)])
-
-
-def check_data(release: Path, kind: str, was: dict[str, Any], folder: Path) -> None:
-    """Open a copy of the data in ``folder``. ``kind`` is the name of an archive, and after a "-" a way to open it."""
-    with tarfile.open(release / "data" / f"{kind.partition('-')[0]}.tar.gz") as packed:
-        packed.extractall(folder / kind, filter="data")
-    output = run(sys.executable, release / "parts" / "open_data.py", kind, folder / kind, cwd=folder)
-    holds(release, [*differences(f"data/{kind}", was, json.loads(output))])

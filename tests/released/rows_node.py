@@ -10,7 +10,6 @@ from dataclasses import asdict, dataclass, field
 from unittest.mock import patch
 
 from gossamer import Node, NodeConfig, StateConfig
-from gossamer.crdt.engine.creations import Creations
 
 TROUBLE = ("SpaceStalled", "PeerMisbehaved", "StateDiverged")
 
@@ -53,7 +52,7 @@ class Shop:
         baskets = {id: Basket([fields["cents"], 1]) for id, fields in list(sales.items())[::10]}
         self.node.space(space).table("baskets", Basket).update(baskets)
         await self.node.space(space).flush()
-        return any(type(call.args[0].what.ops) is Creations for call in on_change.call_args_list)
+        return any(type(call.args[0].what.ops).__name__ == "Creations" for call in on_change.call_args_list)
 
     async def delete(self, space: str, ids: list[str]) -> None:
         for id in ids:

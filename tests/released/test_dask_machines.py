@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.lan.lan import ROOT, lan_of
-from tests.mesh.extensions.dask.lab import Lab, change_address, processes_on
+from tests.mesh.extensions.dask.lab import Lab, change_address
 
 pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.lan, pytest.mark.timeout(600)]
 
@@ -29,16 +29,17 @@ def lab(previous_python, tmp_path):
         yield lab
 
 
-def test_an_old_machine_has_the_same_workers_and_follows_its_caller_but_takes_no_option(lab, previous_python):
+def test_an_old_machine_has_the_same_workers_and_follows_its_caller(lab, previous_python):
     cores = min(2, len(os.sched_getaffinity(0)))
-    old = lab.machine(lab.first, cores=cores, python=previous_python, PYTHONPATH=PACKAGES)
+    lab.machine(lab.first, cores=cores, python=previous_python, PYTHONPATH=PACKAGES)
     lab.machine(lab.spare, cores=cores)
     secret_file = str(lab.lan.secret_file)
 
     bob = lab.caller("bob", secret_file=secret_file, memory_limit="1GiB")
-    assert [*bob.evaluate(SIZES)] == ["h2"]
-    bob.wait_for_text("h1 is left out: its gossamer is older than 0.8")
-    assert processes_on(lab.first) == {old.pid}
+    bob.evaluate(f"client.wait_for_workers({2 * cores})")
+    sizes = bob.evaluate(SIZES)
+    assert sizes["h1"] == sizes["h2"]
+    assert sizes["h1"][1] == 1 << 30
     bob.kill()
 
     ann = lab.caller("ann", {"DASK_DISTRIBUTED__COMM__TIMEOUTS__TCP": "12s"}, secret_file=secret_file)

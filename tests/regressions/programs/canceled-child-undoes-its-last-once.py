@@ -1,0 +1,42 @@
+"""A trip fails while its child books a flight in its last `once`.
+The child's `except` must release it."""
+
+import asyncio
+import logging
+
+from gossamer import Agent, Fatal, TaskContext
+from gossamer.sim import World
+
+logging.disable(logging.CRITICAL)
+agent = Agent("trips")
+ledger = []
+
+
+async def airline(what: str) -> None:
+    ledger.append(what)
+    await asyncio.sleep(3)
+
+
+@agent.task("flight")
+async def flight(ctx: TaskContext) -> None:
+    try:
+        await ctx.once("book", airline, "book")
+    except asyncio.CancelledError:
+        await ctx.once("release", airline, "release")
+        raise
+
+
+@agent.task("trip")
+async def trip(ctx: TaskContext) -> None:
+    await ctx.submit(flight)
+    await ctx.sleep(1)
+    raise Fatal("no hotel")
+
+
+with World(seed=1) as world:
+    worker, spare, desk = world.spawn(3)
+    worker.node.add(agent)
+    world.run_for(2)
+    world.run(desk.node.submit("trip"))
+    world.run_for(60)
+assert ledger == ["book", "release"], ledger
