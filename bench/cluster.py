@@ -28,7 +28,7 @@ from gossamer.bench.table import Line, show
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
 SELF = (sys.executable, "-P", __file__)
-RELEASE = "d4a985d"  # the commit of 0.7
+RELEASE = "d6a887104"  # as in release_tree.py; this file also runs without ``bench`` on its path
 SPEED_MIN = 0.9  # times that of the release, to allow for noise
 TURNS = 3
 ROUND_TRIP_S = 0.02

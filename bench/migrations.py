@@ -1,7 +1,7 @@
 """Seeds of a Django app with 100 migrations: ``python -m bench.migrations [--json] [--beside PYTHON]``.
 
 It compares ``Postgres(setup=function)`` with migrating in each seed. ``--beside`` runs the latter with another Python,
-such as one with release 0.6. CPU times include the server's. It needs PostgreSQL, Django and psycopg.
+such as one with the previous release. CPU times include the server's. It needs PostgreSQL, Django and psycopg.
 """
 
 from __future__ import annotations

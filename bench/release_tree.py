@@ -14,7 +14,8 @@ from pathlib import Path
 from gossamer.bench.table import show
 
 ROOT = Path(__file__).parents[1]
-RELEASE = "d4a985d"  # the commit of 0.7
+RELEASE = "d6a887104"  # the commit of the previous release
+VERSION = "0.8"
 
 
 @contextmanager

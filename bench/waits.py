@@ -17,24 +17,24 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
-from bench.release_tree import RELEASE, ROOT, source_of
+from bench.release_tree import RELEASE, ROOT, VERSION, source_of
 from gossamer.bench.table import Line, show
 
 US = "gossamer"
-PREVIOUS = "0.7"
 ROUNDS = {"members": 5, "tables": 5, "keys": 5, "blocking": 15, "watches": 7, "command": 5}  # calls differ the most
-GAINS = {  # over the release
-    "start after 90 writers have left": 3.0,
-    "join after 90 writers have left": 2.0,
-    "bulk load": 1.25,
-    "first SQL statement": 1.4,
-    "a third index": 1.7,
-    "a model gains a field": 3.0,
-    "blocking read": 1.25,
-    "blocking add": 1.05,
-    "blocking assignment": 1.05,
-    "blocking edit": 1.05,
-    "a command that writes one record": 2.0,
+SPEED_MIN = 0.9  # times that of the release, to allow for noise
+GUARDED = {  # the figures that have this target
+    "start after 90 writers have left",
+    "join after 90 writers have left",
+    "bulk load",
+    "first SQL statement",
+    "a third index",
+    "a model gains a field",
+    "blocking read",
+    "blocking add",
+    "blocking assignment",
+    "blocking edit",
+    "a command that writes one record",
 }
 GROWTHS = {  # a figure, the one with which it is compared, and how many times as long it may take
     "write beside 500 watched tables": ("write beside 1 watched table", 1.3),
@@ -80,7 +80,7 @@ def measure(sides: dict[str, subprocess.Popen[str]], group: str, rounds: int) ->
 def lines_of(figures: Figures) -> Iterator[Line]:
     for name, by_side in figures.items():
         beside = {side: median(rounds) for side, rounds in by_side.items() if side != US}
-        times = {PREVIOUS: GAINS[name]} if name in GAINS else {}
+        times = {VERSION: SPEED_MIN} if name in GUARDED else {}
         at_most = None
         if name in GROWTHS:
             smaller, factor = GROWTHS[name]
@@ -95,7 +95,7 @@ def main(groups: list[str]) -> None:
     with source_of(RELEASE, "waits") as tree, ExitStack() as running:
         sides = {
             US: running.enter_context(worker(ROOT)),
-            PREVIOUS: running.enter_context(worker(tree)),
+            VERSION: running.enter_context(worker(tree)),
             "SQLite": running.enter_context(worker(ROOT, "--sqlite")),
         }
         for group in groups or ROUNDS:
