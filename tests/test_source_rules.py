@@ -461,7 +461,8 @@ def test_an_extension_needs_those_that_it_imports(name: str) -> None:
     assert imported - {name} <= {*extensions.INSTALLED[name].needs}
 
 
-INSIDES = ("tests/inside.py", "tests/sim/mutants/", "tests/released/")  # a mutant changes one inner part of the product
+# A mutant changes one inner part of the product.
+INSIDES = ("tests/inside.py", "tests/sim/mutants/", "tests/released/", "tests/regressions/")
 
 
 def test_tests_reach_the_inside_through_one_module() -> None:

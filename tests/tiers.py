@@ -120,6 +120,7 @@ NEVER_FAST = (
     "tests/lan/",
     "tests/mesh/extensions/dask/test_cluster.py",
     "tests/mesh/state/test_full_volume.py",
+    "tests/regressions/",
     "tests/released/",
     "tests/sim/libraries/",
     "tests/test_pyinstaller.py",

@@ -137,10 +137,10 @@ async def test_a_partial_space_is_fetched_before_an_import() -> None:
 @pytest.mark.parametrize(
     ("archive", "name", "space", "recorded_at"),
     [
-        ("0.1/data/killed", "kim", "main", "killed/spaces/main/value"),
-        ("0.2/data/dropped", "north", "again", "dropped/alone/again"),
-        ("0.3/data/invited", "office", "main", "invited/as left/main"),
-        ("0.3/data/invited", "office", "team-a/staff", "invited/office/private"),
+        ("data/0.1/killed", "kim", "main", "killed/spaces/main/value"),
+        ("data/0.2/dropped", "north", "again", "dropped/alone/again"),
+        ("data/0.3/invited", "office", "main", "invited/as left/main"),
+        ("data/0.3/invited", "office", "team-a/staff", "invited/office/private"),
     ],
 )
 def test_the_directory_of_a_release_is_read_and_stays_as_it_is(

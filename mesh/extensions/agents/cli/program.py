@@ -11,12 +11,12 @@ from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, AgentSettings
 
 if TYPE_CHECKING:
-    from gossamer.mesh.extensions.agents.agent import Agent
+    from gossamer.mesh.agent_types import Agent
 
 
 def agents_in(target: Path, folder: Path | None = None) -> tuple[Agent, ...]:
     """Run a file or module as ``load_module`` does, and return the agents that it has, in order."""
-    from gossamer.mesh.extensions.agents.agent import Agent
+    from gossamer.mesh.agent_types import Agent
 
     remedy = "give a Python file (shop/worker.py) or a module (shop.worker) that defines an Agent"
     module = load_module(target, remedy, folder)

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from gossamer.mesh.agent_types import Agent
 from gossamer.mesh.base.errors import MeshError, StorageFault
 from gossamer.mesh.cli.commands.nodes import read_options
 from gossamer.mesh.cli.input.modules import file_of
@@ -21,7 +22,6 @@ from gossamer.mesh.cli.process.plugin import Plugin
 from gossamer.mesh.cli.process.up import main, with_invitation
 from gossamer.mesh.cli.process.up_options import UpOptions, as_paired_member
 from gossamer.mesh.control.errors import ControlError
-from gossamer.mesh.extensions.agents.agent import Agent
 from gossamer.mesh.extensions.agents.cli.program import agents_in
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.extensions.blobs.extension import BlobsExtension

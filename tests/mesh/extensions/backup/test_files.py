@@ -195,7 +195,7 @@ def test_only_the_owner_can_read_it(file: Path, tmp_path: Path) -> None:
     assert {path.stat().st_mode & 0o77 for path in (file, tmp_path / "b", tmp_path / "b/node.key")} == {0}
 
 
-@pytest.mark.parametrize("sample", ["0.1/data/killed", "0.2/data/tasks", "0.3/data/tasks"])
+@pytest.mark.parametrize("sample", ["data/0.1/killed", "data/0.2/tasks", "data/0.3/tasks"])
 def test_a_directory_of_each_release_keeps_its_records_and_its_format(tmp_path: Path, sample: str) -> None:
     with tarfile.open(RELEASED / f"{sample}.tar.gz") as packed:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)
