@@ -150,7 +150,15 @@ def pytest_runtest_makereport(item: pytest.Item):
 
 @pytest.fixture
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Maps are paged from four entries on, in blocks of about four, and memory holds two."""
+    """Maps are paged from four entries on, in blocks of about four, and memory holds two.
+
+    Texts and lists have leaves of four spans, which are packed at the first chance.
+    """
+    monkeypatch.setattr("gossamer.crdt.sequence.spans.NODE_MAX", 4)
+    monkeypatch.setattr("gossamer.crdt.sequence.spans.NODE_LOADED", 2)
+    monkeypatch.setattr("gossamer.crdt.sequence.spans.UNPACKED_MIN", 0)
+    monkeypatch.setattr("gossamer.crdt.sequence.fugue.EDITS_PER_CHECK", 1)
+    monkeypatch.setattr("gossamer.crdt.sequence.leaf_index.BLOCK_MAX", 3)
     monkeypatch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", 4)
     monkeypatch.setattr("gossamer.crdt.engine.paging.MARKS_SCALE", 2)
     monkeypatch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 4)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from gossamer.crdt import ActorReused, Document, Event, LogClosed, fold
-from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
+from gossamer.crdt.core.clock import INDEX_MASK
 from gossamer.crdt.core.value import canonical
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
 from tests import inside
@@ -46,9 +46,9 @@ def told(doc: Document, take: Callable[[], list[Event]]) -> list[Event]:
 
 def require_sound(doc: Document) -> None:
     """Every text and list of it is one tree, read in order, with the right counts and no element lost or doubled."""
-    from gossamer.crdt.sequence import author as authors
-    from gossamer.crdt.sequence.fugue import in_order
+    from gossamer.crdt.sequence.fugue import children_by_edge, in_order
     from gossamer.crdt.sequence.sequence import SequenceStore
+    from gossamer.crdt.sequence.span import as_list
 
     def look(node: Any) -> None:
         for _, store in node.inside():
@@ -65,22 +65,23 @@ def require_sound(doc: Document) -> None:
                     assert held != REVIVED or store.table().live(name), "an object that shows and is gone"
             if isinstance(store, SequenceStore):
                 spans = list(store.spans)
-                assert [id(each) for each in in_order(store.children_at)] == [id(each) for each in spans]
-                for held in store.children_at.values():
-                    assert type(held) is not list or held == sorted(held, key=store.rank)
+                authors = store.authors
+                assert in_order(store.root, spans) == spans and store.spans.count() == len(spans)
+                store = store.copy()  # look-ups unpack spans, and the document must stay as it is
+                for edge, children in children_by_edge(spans).items():
+                    assert store.children(edge) == as_list(children) == sorted(as_list(children), key=store.rank)
                 assert store.spans.live == sum(each.size for each in spans if each.live) == len(store.content())
                 assert all((each.content is not None) is each.live for each in spans)
                 assert all(len(each.content) == each.size for each in spans if each.live)
-                for actor, author in store.authors.items():
+                for actor, author in authors.items():
                     mine = sorted((each for each in spans if each.first & INDEX_MASK == actor), key=lambda e: e.first)
-                    assert [id(each) for each in author.spans()] == [id(each) for each in mine]
-                    assert all(0 < len(block) <= authors.BLOCK_MAX for block in author.blocks)
+                    indexed = store.spans_among(actor, 1, author.count)
+                    assert [(span.first, span.size) for span, _, _ in indexed] == [(it.first, it.size) for it in mine]
                     total = sum(each.size for each in mine)
                     assert total < author.count if author.has_gaps else total == author.count
                     if author.tail is not None:
                         assert author.tail is mine[-1] and author.tail.live and not author.has_gaps
-                        end = author.tail.first + (author.tail.size - 1 << INDEX_BITS)
-                        assert end << 1 | 1 not in store.children_at, "typed on past what hangs there"
+                        assert not author.tail.right, "typed on past what hangs there"
                 for index in range(store.spans.live):
                     assert store.index_of(store.element_at(index)) == index
 

@@ -2,7 +2,9 @@
 
 Read it from the bottom up. Each module imports only those before it:
 
-    spans, author   two indexes of the elements: by position, and by the operation that inserted them
+    span, author    runs of elements, and the operations that inserted them
+    leaf_index      finds a span by one of its elements
+    spans           finds a span by its position, and packs those that edits no longer use
     fugue           the tree that defines their order
     edits, purge    the operations that insert, remove, and discard tombstones
     union, columns  joins and snapshots

@@ -27,16 +27,16 @@ from gossamer.crdt.core.array_parts import decoder, text_parts
 from gossamer.crdt.core.causal import Ranks, Thaw
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from gossamer.crdt.core.errors import InvalidBytes
-from gossamer.crdt.sequence.author import Author, Element, first_of
-from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
-from gossamer.crdt.sequence.spans import SPAN_LONG, Span, Spans
+from gossamer.crdt.sequence.author import Author
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT, TO_PREVIOUS, Edge, Fugue, children_by_edge
+from gossamer.crdt.sequence.span import Children, Element, Span
+from gossamer.crdt.sequence.spans import SPAN_LONG, Spans, first_of
 
 AFTER_PREVIOUS = 0  # the run is the right child of its actor's previous element
 AT_ROOT = 1
-TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the edge to the right of the actor's previous element
 
 SIZE_MAX = 1 << 32  # elements of a run or an insertion
-COUNT_MAX = 1 << 60  # elements of an author
+COUNT_MAX = 1 << 42  # elements of an author. Twice as many still fit into the 64 bits of a key and of an edge
 RUNS_TOGETHER = 4096  # decoded in one portion
 TAKEN_MAX = 1 << 16  # a portion with more visible elements reads its content run by run, instead of in one slice
 SORTED_TOGETHER = 1 << 14  # spans that one call sorts, in about 5 ms
@@ -46,11 +46,11 @@ TABLE_MAX = 4  # up to this average size of spans, placing them in a table is qu
 # -- encoding --------------------------------------------------------------------------------------------------------
 
 
-def _runs(store: Fugue) -> Iterator[tuple[Element, int, Edge, bool]]:
+def _runs(store: Fugue, spans: Iterable[Span]) -> Iterator[tuple[Element, int, Edge, bool]]:
     """Yield the first element, size and edge of each run, and whether it is visible."""
     head: Span | None = None
     size = 0
-    for span in store.spans:
+    for span in spans:
         if head is not None:
             if (
                 span.first == head.first + size * ONE
@@ -70,8 +70,9 @@ def _runs(store: Fugue) -> Iterator[tuple[Element, int, Edge, bool]]:
 def freeze_visible(store: Fugue, names: Ranks) -> Any:
     """Return the visible runs and their content, for a digest."""
     ranks = names.ranks
-    runs = [(ranks[first & INDEX_MASK], first >> INDEX_BITS, size) for first, size, _, live in _runs(store) if live]
-    return runs, store.content()
+    runs = _runs(store, store.spans.abridged())
+    visible = [(ranks[first & INDEX_MASK], first >> INDEX_BITS, size) for first, size, _, live in runs if live]
+    return visible, store.content()
 
 
 def freeze(store: Fugue, names: Ranks) -> list[Any]:
@@ -83,7 +84,7 @@ def freeze(store: Fugue, names: Ranks) -> list[Any]:
     firsts = []
     sizes = []
     edges = []
-    for first, size, edge, live in _runs(store):
+    for first, size, edge, live in _runs(store, store.spans):
         firsts.append((first >> INDEX_BITS) * width + positions[first & INDEX_MASK])
         sizes.append(size if live else -size)
         if edge == ROOT:
@@ -137,8 +138,7 @@ def thaw(store: Fugue, plain: Any, names: Thaw) -> list[int]:
         plain_edges = _read_sort_actors(store, firsts[part], edges[part], actors, names)
         spans += _read_spans(firsts[part], sizes[part], plain_edges, actors, reader)
     reader.require_end()
-    store.spans = Spans(spans)
-    _fill_authors(store, _by_number(store, spans))
+    store.spans = Spans(spans, _check_numbers(store, _by_number(store, spans)))
     _build_tree(store, spans)
     return actors
 
@@ -213,7 +213,8 @@ def _read_spans(
     width = len(actors)
     longest = max(sizes)
     # Numbers begin at 1, so no run may begin at number 0, or have that as its parent.
-    if min(firsts) < width or 0 in sizes or not -SIZE_MAX < min(sizes) <= longest < SIZE_MAX:
+    is_too_high = max(firsts) // width > COUNT_MAX or max(edges) // width > 2 * COUNT_MAX + 3
+    if is_too_high or min(firsts) < width or 0 in sizes or not -SIZE_MAX < min(sizes) <= longest < SIZE_MAX:
         raise InvalidBytes("malformed run of sequence elements")
     if not set(range(2, 2 + 2 * width)).isdisjoint(edges):
         raise InvalidBytes("malformed snapshot: run of sequence elements has an invalid parent")
@@ -286,10 +287,10 @@ def _sort_in_portions(spans: list[Span]) -> Iterable[Span]:
     return merge(*portions, key=first_of)
 
 
-def _fill_authors(store: Fugue, by_number: dict[int, Iterable[Span]]) -> None:
-    """Give the authors their spans. No element may appear twice. One that is absent was purged."""
-    for actor, author in store.authors.items():
-        spans = []
+def _check_numbers(store: Fugue, by_number: dict[int, Iterable[Span]]) -> list[Span]:
+    """Return all spans by actor and number. No element may appear twice. One that is absent was purged."""
+    spans = []
+    for actor, author in sorted(store.authors.items()):
         expected = ONE | actor
         for span in by_number[actor]:
             first = span.first
@@ -299,10 +300,10 @@ def _fill_authors(store: Fugue, by_number: dict[int, Iterable[Span]]) -> None:
                 author.has_gaps = True
             expected = first + span.size * ONE
             spans.append(span)
-        if not spans or expected >> INDEX_BITS > author.count + 1:
+        if expected == ONE | actor or expected >> INDEX_BITS > author.count + 1:
             raise InvalidBytes("malformed snapshot: sequence elements do not match their operations")
-        author.fill(spans)
         author.has_gaps |= expected >> INDEX_BITS <= author.count
+    return spans
 
 
 def _build_tree(store: Fugue, spans: list[Span]) -> None:
@@ -310,47 +311,32 @@ def _build_tree(store: Fugue, spans: list[Span]) -> None:
 
     Otherwise a replica that loads the snapshot would show another order than one that joins it by its edges.
     """
-    children_at: dict[Edge, Any] = {}
-    shared_edges: list[Edge] = []
-    for span in spans:
-        earlier = children_at.setdefault(span.parent, span)
-        if earlier is not span:
-            if type(earlier) is list:
-                earlier.append(span)
-            else:
-                children_at[span.parent] = [earlier, span]
-                shared_edges.append(span.parent)
-    for edge in shared_edges:
-        _require_sorted(store, children_at[edge])
-    store.children_at = children_at
-    if _is_in_order(spans, children_at):
-        return
-    # A run may have a child in its middle, if that sorts after the rest of the run. A span may not, so split it.
-    for edge in [edge for edge in children_at if edge != ROOT]:
-        parent, offset = store.span(edge >> 1)
-        offset += edge & RIGHT
-        if 0 < offset < parent.size:
-            inner_edge = 2 * (parent.first + offset * ONE) - TO_PREVIOUS
-            others = children_at.get(inner_edge, [])
-            rest = store.split(parent, offset)
-            siblings = [rest, *others] if type(others) is list else [rest, others]
-            children_at[inner_edge] = siblings if len(siblings) > 1 else rest
-            _require_sorted(store, siblings)
-    if in_order(children_at) != list(store.spans):
-        raise InvalidBytes("malformed snapshot: sequence elements are out of order")
+    children_at = children_by_edge(spans)
+    if not _is_in_order(spans, children_at):
+        # A run may have a child in its middle, if that sorts after the rest of the run. A span may not, so split it.
+        for edge in children_at:
+            element = edge >> 1
+            parent = store.spans.span_from(element) if element else None
+            if parent is not None:
+                offset = ((element - parent.first) >> INDEX_BITS) + (edge & RIGHT)
+                if 0 < offset < parent.size:
+                    store.split(parent, offset)
+        spans = store.spans.unpack()
+        children_at = children_by_edge(spans)
+        if not _is_in_order(spans, children_at):
+            raise InvalidBytes("malformed snapshot: sequence elements are out of order")
+    for siblings in children_at.values():
+        if type(siblings) is list and any(store.rank(one) > store.rank(later) for one, later in pairwise(siblings)):
+            raise InvalidBytes("malformed snapshot: sequence elements are out of order")
+    store.link(spans, children_at)
 
 
-def _require_sorted(store: Fugue, siblings: list[Span]) -> None:
-    if any(store.rank(earlier) > store.rank(later) for earlier, later in pairwise(siblings)):
-        raise InvalidBytes("malformed snapshot: sequence elements are out of order")
-
-
-def _is_in_order(spans: list[Span], children_at: Mapping[Edge, Any]) -> bool:
-    """Whether ``in_order`` would return ``spans``. This is quicker: it builds no list, and saves look-ups."""
-    stack: list[Span] = []
+def _is_in_order(spans: list[Span], children_at: Mapping[Edge, Children]) -> bool:
+    """Whether a traversal of the tree visits exactly ``spans``, in their order."""
+    stack: list[Element] = []
     current: Any = children_at.get(ROOT)
     for span in spans:
-        while current is not span:
+        while current != span.first:
             if current is None:
                 if not stack:
                     return False
@@ -360,7 +346,7 @@ def _is_in_order(spans: list[Span], children_at: Mapping[Edge, Any]) -> bool:
                 current = stack.pop()
             else:  # it is not the next span, so that must be in its left subtree
                 stack.append(current)
-                current = children_at.get(current.first << 1)
+                current = children_at.get(current << 1)
                 if current is None:
                     return False
         current = children_at.get(2 * (span.first + span.size * ONE) - TO_PREVIOUS)

@@ -114,9 +114,8 @@ def read_place(store: Fugue, place: Any, dot: Dot, refs: Sequence[int]) -> Edge:
             if seq - place == author.last and not author.has_gaps:
                 number = author.count
             else:
-                number = author.count_before(seq - place + 1, 0)
-                is_insertion = author.count_before(seq - place, 0) != number
-                if not is_insertion or (author.has_gaps and not author.has(number)):
+                number = author.last_number_of(seq - place)
+                if not number or (author.has_gaps and not store.has(number << INDEX_BITS | actor)):
                     return ROOT
             return (number << INDEX_BITS | actor) << 1 | RIGHT
         seq += place
@@ -148,8 +147,7 @@ class Erase(Op):
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         if type(self.targets) is int:  # as ``ranges`` does, but a backspace needs no generator
             own = dot & INDEX_MASK
-            author = store.authors.get(own)
-            number = 0 if author is None else author.existing_number((dot >> INDEX_BITS) - self.targets, 0)
+            number = store.element(own, (dot >> INDEX_BITS) - self.targets, 0) >> INDEX_BITS
             if number:
                 store.erase(own, number, number)
         else:
@@ -163,8 +161,7 @@ class Erase(Op):
         own = dot & INDEX_MASK
         seq = dot >> INDEX_BITS
         if type(targets) is int:
-            author = store.authors.get(own)
-            number = 0 if author is None else author.existing_number(seq - targets, 0)
+            number = store.element(own, seq - targets, 0) >> INDEX_BITS
             if number:
                 yield own, number, number
             return

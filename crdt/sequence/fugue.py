@@ -15,37 +15,46 @@ Source: Weidner and Kleppmann 2023, "The Art of the Fugue" (arXiv:2305.00583), A
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from gossamer.crdt.sequence.author import Author, Element, Range, first_of
-from gossamer.crdt.sequence.spans import SPAN_MAX, Span, Spans
+from gossamer.crdt.sequence.author import Author, Range
+from gossamer.crdt.sequence.span import Children, Element, Span, as_children, as_list
+from gossamer.crdt.sequence.spans import SPAN_MAX, Spans
 
 Edge: TypeAlias = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
 RIGHT = 1
 ROOT: Edge = RIGHT  # the root is element 0, and has only right children
+TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the edge to the right of the actor's previous element
+
+# Edits until the next unpacked leaf is checked for use. With 4, edits at random places leave 2 % of the leaves unused
+# between two checks, so little is packed in vain. Appending makes a leaf in 16 edits or more; two checks pack it.
+EDITS_PER_CHECK = 4
 
 
 class Fugue:
     """The tree of one sequence, with its indexes by position and by id.
 
-    An edit takes O(log n), plus a step for each span of a concurrent insertion at the same place. A span takes about
-    230 B. The arithmetic on elements and edges is written out, since a call would cost more than the arithmetic.
+    An edit takes O(log n), plus a step for each span of a concurrent insertion at the same place. The arithmetic on
+    elements and edges is written out, since a call would cost more than the arithmetic.
     An element is ``number << INDEX_BITS | actor`` (see ``author``), so adding ``ONE`` gives its actor's next element.
+
+    ``insert`` and ``hide`` may pack spans (see ``spans``), so their callers must hold none.
     """
 
-    __slots__ = ("authors", "children_at", "names", "sorts_as", "spans")
+    __slots__ = ("_edits", "authors", "names", "root", "sorts_as", "spans")
     names: ActorTable  # set by the container that creates the sequence
 
     def __init__(self) -> None:
         self.spans = Spans()
         self.authors: dict[int, Author] = {}  # by actor number
-        self.children_at: dict[Edge, Span | list[Span]] = {}  # one span, or sorted siblings
+        self.root = Span(0, 1, None, 0, live=False)  # it is in neither index
         # A span that has replaced its purged parent sorts among its new siblings by that parent's actor. This has that
         # actor, by the span's first element, unless it is the span's own.
         self.sorts_as: dict[Element, int] = {}
+        self._edits = 0  # since a leaf was last checked for use
 
     # -- finding elements --------------------------------------------------------------------------------------------
 
@@ -65,8 +74,16 @@ class Fugue:
     def element(self, actor: int, seq: int, offset: int) -> Element:
         """Return the element with this id, or 0 if there is none."""
         author = self.authors.get(actor)
-        number = 0 if author is None else author.existing_number(seq, offset)
-        return number << INDEX_BITS | actor if number else 0
+        if author is None:
+            return 0
+        number = author.number_of(seq, offset)
+        element = number << INDEX_BITS | actor
+        return element if number and (not author.has_gaps or self.has(element)) else 0
+
+    def has(self, element: Element) -> bool:
+        """Whether this element exists, visible or as a tombstone."""
+        span = self.spans.span_from(element)
+        return span is not None and span.first <= element
 
     def id_of(self, element: Element) -> tuple[int, int, int]:
         """Return the element's actor, the sequence number of its insertion, and its offset in that."""
@@ -76,16 +93,37 @@ class Fugue:
 
     def span(self, element: Element) -> tuple[Span, int]:
         """Return the span of an element, and its offset there."""
-        return self.authors[element & INDEX_MASK].span(element)
+        return self.spans.span(element) if element else (self.root, 0)
+
+    def children(self, edge: Edge) -> list[Element]:
+        """Return the first elements of the spans at ``edge``, in their order."""
+        parent, offset = self.span(edge >> 1)
+        if edge & RIGHT:
+            return as_list(parent.right) if offset + 1 == parent.size else []
+        return [] if offset else as_list(parent.left)
+
+    def set_children(self, edge: Edge, children: list[Element]) -> None:
+        """Replace the spans at ``edge``, which must be at an end of its own span."""
+        parent, _ = self.span(edge >> 1)
+        if edge & RIGHT:
+            parent.right = as_children(children)
+        else:
+            parent.left = as_children(children)
+
+    def link(self, spans: Iterable[Span], children_at: Mapping[Edge, Children]) -> None:
+        """Set the children of all spans."""
+        self.root.right = children_at.get(ROOT, 0)
+        for span in spans:
+            span.left = children_at.get(span.first << 1, 0)
+            span.right = children_at.get(2 * (span.first + span.size * ONE) - TO_PREVIOUS, 0)
 
     def spans_among(self, actor: int, low: int, high: int) -> Iterator[tuple[Span, int, int]]:
         """Yield each span that overlaps this range, with the first and last number of the overlap.
 
         Each span is looked up anew, so the caller may split or hide the one that it has received.
         """
-        author = self.authors.get(actor)
-        while author is not None and low <= high:
-            span = author.span_from(low << INDEX_BITS | actor)
+        while low <= high:
+            span = self.spans.span_from(low << INDEX_BITS | actor)
             if span is None:
                 return
             start = span.first >> INDEX_BITS
@@ -109,10 +147,11 @@ class Fugue:
             if offset + 1 < span.size:
                 return (neighbour + ONE) << 1
             right = neighbour << 1 | RIGHT
-            if right not in self.children_at:
+            if not span.right:
                 return right
             following = self.spans.after(span)
         else:
+            span = self.root
             right = ROOT
             following = self.spans.first()
             if following is None:
@@ -123,28 +162,20 @@ class Fugue:
         # The usual parent is a tombstone. If the next visible element descends from the left neighbour, another right
         # child of that neighbour could sort after it, so the new element becomes its left child. Otherwise the right
         # subtrees have only tombstones, and any position among them has the same index.
-        tombstones: dict[Span, None] = {}
+        tombstones: dict[Element, Span] = {}
         visible: Span | None = following
         while visible is not None and not visible.live:
-            tombstones[visible] = None
+            tombstones[visible.first] = visible
             visible = self.spans.after(visible)
-        if visible is not None and self._has_visible_descendant(right, tombstones):
+        if visible is not None and _has_visible_descendant(span, tombstones):
             return visible.first << 1
         return right
 
-    def _has_visible_descendant(self, edge: Edge, tombstones: dict[Span, None]) -> bool:
-        """Whether the subtrees at ``edge`` extend beyond ``tombstones``, the spans up to the next visible one."""
-        while edge in self.children_at:
-            children = self.children_at[edge]
-            last: Any = children[-1] if type(children) is list else children
-            if last not in tombstones:
-                return True
-            last_element = last.first + (last.size - 1) * ONE
-            edge = last_element << 1 | RIGHT
-        return False
-
     def insert(self, dot: Dot, content: Any, edge: Edge) -> None:
         """Insert the ``content`` of operation ``dot`` as a new span."""
+        self._edits += 1
+        if self._edits >= EDITS_PER_CHECK:
+            self._pack_unused()
         actor = dot & INDEX_MASK
         author = self.authors.get(actor)
         if author is None:
@@ -158,14 +189,13 @@ class Fugue:
 
         Returns False, and changes nothing, if the insertion needs a span of its own.
         """
-        span = author.blocks[-1][-1]
+        span = author.tail or self.spans.span_from(author.count << INDEX_BITS | actor)
+        if span is None:
+            return False  # the latest element was purged
         if not span.live or span.size >= SPAN_MAX:
             return False
-        if author.has_gaps and (span.first >> INDEX_BITS) + span.size <= author.count:
-            return False  # the latest element was purged
         if author.tail is not span:
-            latest = author.count << INDEX_BITS | actor
-            if latest << 1 | RIGHT in self.children_at:
+            if span.right:
                 return False  # the new element has siblings, which may sort before it
             author.tail = None if author.has_gaps else span
         size = len(content)
@@ -177,69 +207,76 @@ class Fugue:
         self.spans.grow(span, content, size)
         return True
 
-    def attach(self, new: Span, author: Author, index_among: Callable[[list[Span], Span], int] | None = None) -> None:
+    def attach(
+        self, new: Span, author: Author, index_among: Callable[[list[Element], Span], int] | None = None
+    ) -> None:
         """Add a span to the tree at its edge, and to both indexes.
 
         ``index_among`` returns its position among its siblings. Without that, it must be its actor's newest span.
         """
         edge = new.parent
         spans = self.spans
-        siblings = self.children_at.get(edge)
-        if siblings is None and edge != ROOT:
-            parent, offset = self.span(edge >> 1)
-            if edge & RIGHT:
-                if offset + 1 == parent.size:
-                    self.authors[edge >> 1 & INDEX_MASK].tail = None
+        parent, offset = (self.root, 0) if edge == ROOT else spans.span(edge >> 1)
+        if edge & RIGHT:
+            if offset + 1 < parent.size:
+                self.split(parent, offset + 1)  # the rest of that span is a right child too
+            elif edge != ROOT:
+                self.authors[edge >> 1 & INDEX_MASK].tail = None
+            if parent.right:
+                parent.right = self._add_sibling(as_list(parent.right), new, index_among)
+            else:
+                parent.right = new.first
+                if edge == ROOT:
+                    spans.insert_first(new)
                 else:
-                    siblings = self.split(parent, offset + 1)  # the rest of that span is a right child too
-            elif offset:
-                parent = self.split(parent, offset)
-        if siblings is None:
-            self.children_at[edge] = new
-            if edge == ROOT:
-                spans.insert_first(new)
-            elif edge & RIGHT:
-                spans.insert_after(parent, new)
-            else:
-                spans.insert_before(parent, new)
+                    spans.insert_after(parent, new)
         else:
-            if type(siblings) is not list:
-                siblings = self.children_at[edge] = [siblings]  # type: ignore[list-item]
-            at = index_among(siblings, new) if index_among else bisect_right(siblings, self.rank(new), key=self.rank)
-            # It goes between whole subtrees. That is what keeps concurrent texts from interleaving.
-            if at:
-                spans.insert_after(self._rightmost(siblings[at - 1]), new)
+            if offset:
+                parent = self.split(parent, offset)
+            if parent.left:
+                parent.left = self._add_sibling(as_list(parent.left), new, index_among)
             else:
-                spans.insert_before(self._leftmost(siblings[0]), new)
-            siblings.insert(at, new)
-        author.add(new)
+                parent.left = new.first
+                spans.insert_before(parent, new)
         author.tail = None
 
-    def rank(self, span: Span) -> bytes:
-        """Return the sort key of siblings. It is the actor's name, since actor numbers differ between replicas."""
-        actor = self.sorts_as.get(span.first, span.first & INDEX_MASK)
+    def _add_sibling(
+        self, siblings: list[Element], new: Span, index_among: Callable[[list[Element], Span], int] | None
+    ) -> list[Element]:
+        """Insert ``new`` into ``siblings``, and return those."""
+        at = index_among(siblings, new) if index_among else bisect_right(siblings, self.rank(new.first), key=self.rank)
+        # It goes between whole subtrees. That is what keeps concurrent texts from interleaving.
+        if at:
+            self.spans.insert_after(self._rightmost(siblings[at - 1]), new)
+        else:
+            self.spans.insert_before(self._leftmost(siblings[0]), new)
+        siblings.insert(at, new.first)
+        return siblings
+
+    def rank(self, first: Element) -> bytes:
+        """Return the sort key of a sibling. It is the actor's name, since actor numbers differ between replicas."""
+        actor = self.sorts_as.get(first, first & INDEX_MASK)
         return self.names.names[actor].encode()
 
-    def seniority(self, span: Span) -> tuple[bytes, bool, int]:
+    def seniority(self, first: Element) -> tuple[bytes, bool, int]:
         """Like ``rank``, but break ties by age: first what has replaced a purged parent, then lower numbers."""
-        return self.rank(span), span.first not in self.sorts_as, span.first >> INDEX_BITS
+        return self.rank(first), first not in self.sorts_as, first >> INDEX_BITS
 
-    def _rightmost(self, span: Span) -> Span:
-        """Return the last span in the subtree of ``span``."""
+    def _rightmost(self, first: Element) -> Span:
+        """Return the last span in the subtree of the span that begins with ``first``."""
         while True:
-            last_element = span.first + (span.size - 1) * ONE
-            right = self.children_at.get(last_element << 1 | RIGHT)
-            if right is None:
+            span, _ = self.spans.span(first)
+            if not span.right:
                 return span
-            span = right[-1] if type(right) is list else right  # type: ignore[assignment]
+            first = as_list(span.right)[-1]
 
-    def _leftmost(self, span: Span) -> Span:
-        """Return the first span in the subtree of ``span``."""
+    def _leftmost(self, first: Element) -> Span:
+        """Return the first span in the subtree of the span that begins with ``first``."""
         while True:
-            left = self.children_at.get(span.first << 1)
-            if left is None:
+            span, _ = self.spans.span(first)
+            if not span.left:
                 return span
-            span = left[0] if type(left) is list else left  # type: ignore[assignment]
+            first = as_list(span.left)[0]
 
     def split(self, span: Span, size: int) -> Span:
         """Split ``span`` after ``size`` elements. Returns the right part."""
@@ -247,13 +284,26 @@ class Fugue:
         edge = (first - ONE) << 1 | RIGHT
         content = span.content
         live = span.live
-        right = Span(first, span.size - size, content[size:] if live else None, edge, live)
-        self.children_at[edge] = right
+        right = Span(first, span.size - size, content[size:] if live else None, edge, live, 0, span.right)
+        span.right = first
         self.spans.split(span, right, content[:size] if live else None)
-        author = self.authors[first & INDEX_MASK]
-        author.add(right)
-        author.tail = None
+        self.authors[first & INDEX_MASK].tail = None
         return right
+
+    # -- packing -----------------------------------------------------------------------------------------------------
+
+    def pack(self) -> None:
+        """Pack the spans after work that has needed all of them."""
+        self.spans.pack()
+        for author in self.authors.values():
+            author.tail = None
+
+    def _pack_unused(self) -> None:
+        self._edits = 0
+        for span in self.spans.pack_unused():
+            author = self.authors[span.first & INDEX_MASK]
+            if author.tail is span:
+                author.tail = None
 
     # -- removing ----------------------------------------------------------------------------------------------------
 
@@ -264,23 +314,31 @@ class Fugue:
 
     def hide(self, actor: int, low: int, high: int) -> None:
         """Turn the elements in this range into tombstones."""
-        for span, begin, end in self.spans_among(actor, low, high):
-            if span.live:
-                start = span.first >> INDEX_BITS
-                self._hide_part(self.authors[actor], span, begin - start, start + span.size - 1 - end)
+        self._edits += 1
+        if self._edits >= EDITS_PER_CHECK:
+            self._pack_unused()
+        while low <= high:  # ``spans_among``, without the generator
+            span = self.spans.span_from(low << INDEX_BITS | actor)
+            if span is None:
+                return
+            start = span.first >> INDEX_BITS
+            end = start + span.size - 1
+            if span.live and start <= high:
+                self._hide_part(self.authors[actor], span, low - start, end - high)
+            low = end + 1
 
     def _hide_part(self, author: Author, span: Span, kept_before: int, kept_after: int) -> None:
-        """Hide ``span``, except for its first ``kept_before`` and its last ``kept_after`` elements."""
+        """Hide ``span``, except for its first ``kept_before`` and its last ``kept_after`` elements, if positive."""
         author.tail = None
         # Adjacent tombstones are extended if possible. Otherwise each backspace would leave a span behind.
-        before = None if kept_before > 0 else self._tombstones_before(author, span)
+        before = None if kept_before > 0 else self._tombstones_before(span)
         after = None if kept_after > 0 else self._tombstones_after(span)
         if after is not None and kept_before > 0:
-            self._move_start(after, kept_before - span.size)
+            self._move_start(span, after, kept_before - span.size)
             after.size += span.size - kept_before
             self.spans.trim(span, span.content[:kept_before])
         elif before is not None and kept_after > 0:
-            self._move_start(span, span.size - kept_after)
+            self._move_start(before, span, span.size - kept_after)
             before.size += span.size - kept_after
             self.spans.trim(span, span.content[-kept_after:])
         else:
@@ -290,47 +348,41 @@ class Fugue:
                 self.split(span, span.size - kept_after)
             self.spans.hide(span)
             if after is not None:
-                self._merge_tombstones(author, span, after)
+                self._merge_tombstones(span, after)
             if before is not None:
-                self._merge_tombstones(author, before, span)
+                self._merge_tombstones(before, span)
 
-    def _tombstones_before(self, author: Author, span: Span) -> Span | None:
+    def _tombstones_before(self, span: Span) -> Span | None:
         """Return the hidden span that ``span`` continues, if there is one."""
-        previous = span.first - ONE
-        if span.parent != previous << 1 | RIGHT or span.parent == ROOT:
+        if span.parent != 2 * span.first - TO_PREVIOUS or span.parent == ROOT:
             return None
-        before, _ = author.span(previous)
+        before, _ = self.spans.span(span.first - ONE)
         return before if not before.live and self.can_merge(before, span) else None
 
     def _tombstones_after(self, span: Span) -> Span | None:
         """Return the hidden span that continues ``span``, if there is one."""
-        last_element = span.first + (span.size - 1) * ONE
-        after = self.children_at.get(last_element << 1 | RIGHT)
-        return after if type(after) is Span and not after.live and self.can_merge(span, after) else None
+        if span.right != span.first + span.size * ONE:
+            return None
+        after = self.spans.after(span)
+        return after if after is not None and not after.live and self.can_merge(span, after) else None
 
-    def _move_start(self, span: Span, delta: int) -> None:
-        """Move the boundary between ``span`` and the span that it continues. The caller adjusts sizes and content."""
-        del self.children_at[span.parent]
-        span.first += delta << INDEX_BITS
-        span.parent = (span.first - ONE) << 1 | RIGHT
-        self.children_at[span.parent] = span
+    def _move_start(self, left: Span, right: Span, delta: int) -> None:
+        """Move the boundary between ``right`` and the span that it continues. The caller adjusts sizes and content."""
+        self.spans.set_first(right, right.first + (delta << INDEX_BITS))
+        right.parent = 2 * right.first - TO_PREVIOUS
+        left.right = right.first
 
-    def _merge_tombstones(self, author: Author, left: Span, right: Span) -> None:
-        del self.children_at[right.parent]
-        author.remove(right)
+    def _merge_tombstones(self, left: Span, right: Span) -> None:
         self.spans.remove(right)
         left.size += right.size
+        left.right = right.right
 
     def can_merge(self, left: Span, right: Span) -> bool:
         """Whether ``right`` continues ``left``, and no other span is attached between them."""
-        last_element = left.first + (left.size - 1) * ONE
-        edge = last_element << 1 | RIGHT
         return (
-            right.parent == edge
-            and self.children_at[edge] is right
-            and right.first << 1 not in self.children_at
+            left.right == right.first == left.first + left.size * ONE
+            and not right.left
             and right.first not in self.sorts_as
-            and right.first == last_element + ONE
         )
 
     # -- undoing -----------------------------------------------------------------------------------------------------
@@ -348,7 +400,7 @@ class Fugue:
 
     def show(self, actor: int, low: int, high: int, content: Any) -> None:
         """Make a range of tombstones visible. It must lie within one span."""
-        span, offset = self.authors[actor].span(low << INDEX_BITS | actor)
+        span, offset = self.spans.span(low << INDEX_BITS | actor)
         if offset:
             span = self.split(span, offset)
         if span.size > high - low + 1:
@@ -361,20 +413,14 @@ class Fugue:
         They leave no tombstones: they were never committed, so no other operation can name them.
         """
         author = self.authors[actor]
-        while author.blocks:
-            span = author.blocks[-1][-1]
+        while (span := self.spans.last_of(actor)) is not None:
             start = span.first >> INDEX_BITS
             if start <= count:
                 excess = start + span.size - 1 - count
                 if excess > 0:  # it is negative if the element ``count`` was purged
                     self.spans.shrink(span, excess)
                 break
-            author.remove(span)
-            siblings = self.children_at[span.parent]
-            if type(siblings) is list and len(siblings) > 1:
-                siblings.remove(span)
-            else:
-                del self.children_at[span.parent]
+            self.set_children(span.parent, [first for first in self.children(span.parent) if first != span.first])
             self.spans.remove(span)
         author.truncate(count)
         if not count:
@@ -415,53 +461,53 @@ class Fugue:
         """Exchange all elements with ``other``."""
         self.spans, other.spans = other.spans, self.spans
         self.authors, other.authors = other.authors, self.authors
-        self.children_at, other.children_at = other.children_at, self.children_at
+        self.root, other.root = other.root, self.root
         self.sorts_as, other.sorts_as = other.sorts_as, self.sorts_as
 
     def copy(self) -> Any:
         copy = type(self)()
         copy.names = self.names
         copy.sorts_as = dict(self.sorts_as)
-        copy.authors = {actor: author.copy_without_spans() for actor, author in self.authors.items()}
-        by_first: dict[Element, Span] = {}
-        for span in self.spans:
-            content = span.content[:] if span.live else None
-            by_first[span.first] = Span(span.first, span.size, content, span.parent, span.live)
-        for edge, children in self.children_at.items():
-            if isinstance(children, list):
-                copy.children_at[edge] = [by_first[child.first] for child in children]
-            else:
-                copy.children_at[edge] = by_first[children.first]
-        spans = list(by_first.values())
-        copy.spans = Spans(spans)
-        for span in sorted(spans, key=first_of):
-            copy.authors[span.first & INDEX_MASK].add(span)
+        copy.authors = {actor: author.copy() for actor, author in self.authors.items()}
+        copy.root = self.root.copy()
+        copy.spans = self.spans.copy()
         return copy
 
 
-def in_order(children_at: Mapping[Edge, Any]) -> list[Span]:
-    """Return the spans that can be reached from the root, in document order. The tree is too deep for recursion."""
-    spans: list[Span] = []
-    top = children_at.get(ROOT, [])
-    stack: list[Any] = top[::-1] if type(top) is list else [top]
+def _has_visible_descendant(span: Span, tombstones: Mapping[Element, Span]) -> bool:
+    """Whether the right subtrees of ``span`` extend beyond ``tombstones``, the spans up to the next visible one."""
+    while span.right:
+        last = as_list(span.right)[-1]
+        if last not in tombstones:
+            return True
+        span = tombstones[last]
+    return False
+
+
+def children_by_edge(spans: Iterable[Span]) -> dict[Edge, Children]:
+    """Group spans, which are in document order, by their parents."""
+    children_at: dict[Edge, Children] = {}
+    for span in spans:
+        earlier = children_at.setdefault(span.parent, span.first)
+        if isinstance(earlier, list):
+            earlier.append(span.first)
+        elif earlier != span.first:
+            children_at[span.parent] = [earlier, span.first]
+    return children_at
+
+
+def in_order(root: Span, spans: Sequence[Span]) -> list[Span]:
+    """Return the spans that can be reached from ``root``, in document order. The tree is too deep for recursion."""
+    by_first = {span.first: span for span in spans}
+    ordered = []
+    stack = [(first, False) for first in reversed(as_list(root.right))]
     while stack:
-        span = stack.pop()
-        if span is None:  # marks that the left subtrees of the next span are done
-            span = stack.pop()
+        first, is_left_done = stack.pop()
+        span = by_first[first]
+        if span.left and not is_left_done:
+            stack.append((first, True))
+            stack += [(child, False) for child in reversed(as_list(span.left))]
         else:
-            left = children_at.get(span.first << 1)
-            if left is not None:
-                stack += (span, None)
-                if type(left) is list:
-                    stack += left[::-1]
-                else:
-                    stack.append(left)
-                continue
-        spans.append(span)
-        last_element = span.first + (span.size - 1) * ONE
-        right = children_at.get(last_element << 1 | RIGHT)
-        if type(right) is list:
-            stack += right[::-1]
-        elif right is not None:
-            stack.append(right)
-    return spans
+            ordered.append(span)
+            stack += [(child, False) for child in reversed(as_list(span.right))]
+    return ordered

@@ -21,11 +21,11 @@ from gossamer.crdt.core.causal import Clock, Needs, Ranks, Thaw
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from gossamer.crdt.core.errors import InvalidBytes
 from gossamer.crdt.core.path import OFFSET_MAX
-from gossamer.crdt.sequence.author import Author, Element, Range
+from gossamer.crdt.sequence.author import Author, Range
 from gossamer.crdt.sequence.edits import DISTANCE_MAX, Insert, read_place
 from gossamer.crdt.sequence.fugue import Edge
 from gossamer.crdt.sequence.sequence import SequenceStore
-from gossamer.crdt.sequence.spans import Span
+from gossamer.crdt.sequence.span import Element, Span
 from gossamer.crdt.sequence.union import align_purges, unite
 
 TURN_MAX = (1 << 63) - 1
@@ -247,7 +247,7 @@ class MovableStore(SequenceStore):
         if not self._has_seen(element):
             return False
         author = self.authors[element & INDEX_MASK]
-        return not author.has_gaps or author.has(element >> INDEX_BITS)
+        return not author.has_gaps or self.has(element)
 
     def _is_removed(self, original: Element) -> bool:
         return self._has(original) and self.content_at(self.place_of(original)) is None
@@ -329,9 +329,10 @@ class MovableStore(SequenceStore):
         def decode(code: int) -> Element:
             number, position = divmod(code, len(actors))
             author = self.authors[actors[position]]
-            if not 0 < number <= author.count or (author.has_gaps and not author.has(number)):
+            element = number << INDEX_BITS | actors[position]
+            if not 0 < number <= author.count or (author.has_gaps and not self.has(element)):
                 raise InvalidBytes("malformed snapshot: reference to an unknown list element")
-            return number << INDEX_BITS | actors[position]
+            return element
 
         return decode
 

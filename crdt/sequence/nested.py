@@ -24,10 +24,11 @@ from gossamer.crdt.core.removal import Totals, TotalsPlain, check_totals, read_t
 from gossamer.crdt.core.slots import Slot, Slots, copy_slot
 from gossamer.crdt.core.value import Value, check_packed, unpack
 from gossamer.crdt.sequence import columns
-from gossamer.crdt.sequence.author import Element, Range
+from gossamer.crdt.sequence.author import Range
 from gossamer.crdt.sequence.edits import Erase, Insert
 from gossamer.crdt.sequence.moves import MovableStore, Move
 from gossamer.crdt.sequence.purge import Purge, finish_renumbering
+from gossamer.crdt.sequence.span import Element
 
 OBJECT = 0xC1  # the first byte of a marker. MessagePack never uses it, so no value begins with it
 REVIVED = b"\xc1"  # the marker of an object that was removed, but has a surviving write
@@ -142,11 +143,11 @@ class ListStore(MovableStore):
 
     def content(self) -> list[bytes]:
         """Return the canonical bytes or the marker of each visible element."""
-        return [raw for span in self.spans if span.live for raw in span.content]
+        return [raw for piece in self.spans.contents() for raw in piece]
 
     def shown(self) -> Iterator[tuple[bytes, Name | None]]:
         """Yield the content of each visible element, and its name if it is an object."""
-        for span in self.spans:
+        for span in self.spans.abridged():
             if span.live:
                 for offset, raw in enumerate(span.content):
                     name = self.name(span.first + (offset << INDEX_BITS)) if raw[0] == OBJECT else None
@@ -324,6 +325,7 @@ class ListStore(MovableStore):
             self.table().join(Slots() if other.objects is None else other.objects, mine, theirs)
             for name in self._object_names():
                 self.settle(name, False)
+        self.pack()
 
     def copy(self) -> ListStore:
         copy: ListStore = super().copy()
@@ -368,6 +370,7 @@ class ListStore(MovableStore):
             actor, seq, offset = self.id_of(decode(code))
             self.table().enter((self.names.names[actor], seq, offset), kind, payload, names, depth)
         self._check_revived(revived)
+        self.pack()
 
     def _check_revived(self, count: int) -> None:
         """Raise ``InvalidBytes`` unless each live object has a visible element, and each revived element a live object.

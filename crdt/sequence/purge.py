@@ -25,10 +25,11 @@ from typing import Any, ClassVar, TypeAlias
 
 from gossamer.crdt.core.causal import Needs, check_limits, read_limits
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from gossamer.crdt.sequence.author import Author, Element, Range, first_of
+from gossamer.crdt.sequence.author import Author, Range
 from gossamer.crdt.sequence.edits import Erase, merge_adjacent
-from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, in_order
-from gossamer.crdt.sequence.spans import SPAN_LONG, Span, Spans
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, children_by_edge, in_order
+from gossamer.crdt.sequence.span import Element, Span, as_list
+from gossamer.crdt.sequence.spans import SPAN_LONG, Spans
 
 RUNS_PER_SPAN = 10  # a span takes as much memory as this many runs of an ``Author``
 SMALL_RUNS = 10_000  # a sequence with no more memory than this many runs is renumbered at once, in about 10 ms
@@ -107,9 +108,9 @@ def known_children(store: Fugue, ranges: list[Range]) -> dict[int, int]:
         for span, _, end in store.spans_among(actor, low, high):
             for edge in _edges_of(span):
                 if is_purged(edge >> 1):
-                    for child in _as_list(store.children_at.get(edge)):
-                        if not is_purged(child.first):
-                            actors[child.first & INDEX_MASK] = None
+                    for child in store.children(edge):
+                        if not is_purged(child):
+                            actors[child & INDEX_MASK] = None
             if end + 1 < (span.first >> INDEX_BITS) + span.size:
                 actors[actor] = None  # the rest of the span is a child too
     return {actor: store.authors[actor].last for actor in actors}
@@ -124,24 +125,24 @@ def purge(store: Fugue, ranges: Iterable[Range], is_orphan: IsOrphan) -> bool:
     It visits only the purged spans, their children and their siblings, unless there is an orphan or it renumbers.
     """
     purged = _split_off_tombstones(store, ranges)
-    purged_edges = {edge for span in purged for edge in _edges_of(span)}
-    surviving_edges = dict.fromkeys(span.parent for span in purged if span.parent not in purged_edges)
+    purged_edges = {edge for span in purged.values() for edge in _edges_of(span)}
+    surviving_edges = dict.fromkeys(span.parent for span in purged.values() if span.parent not in purged_edges)
     orphans: set[Span] = set()
     for edge in surviving_edges:
         _lift_children(store, edge, purged, is_orphan, orphans)
-    store.on_purged(map(_range_of, purged))
-    for span in purged:
+    store.on_purged(map(_range_of, purged.values()))
+    for span in purged.values():
         _drop(store, span)
     if orphans:
-        _move_to_root(store, [span for span in store.spans if span in orphans])
+        _move_to_root(store, orphans)
     if purged and is_worth_renumbering(store):
         renumber(store)
     return bool(orphans)
 
 
-def _split_off_tombstones(store: Fugue, ranges: Iterable[Range]) -> dict[Span, None]:
-    """Return the tombstones in ``ranges`` as whole spans."""
-    spans: dict[Span, None] = {}
+def _split_off_tombstones(store: Fugue, ranges: Iterable[Range]) -> dict[Element, Span]:
+    """Return the tombstones in ``ranges`` as whole spans, by their first elements."""
+    spans: dict[Element, Span] = {}
     for actor, low, high in ranges:
         for span, begin, end in store.spans_among(actor, low, high):
             if span.live:
@@ -151,36 +152,38 @@ def _split_off_tombstones(store: Fugue, ranges: Iterable[Range]) -> dict[Span, N
                 span = store.split(span, offset)
             if span.size > end - begin + 1:
                 store.split(span, end - begin + 1)
-            spans[span] = None
+            spans[span.first] = span
     return spans
 
 
-def _lift_children(store: Fugue, edge: Edge, purged: dict[Span, None], is_orphan: IsOrphan, orphans: set[Span]) -> None:
+def _lift_children(
+    store: Fugue, edge: Edge, purged: dict[Element, Span], is_orphan: IsOrphan, orphans: set[Span]
+) -> None:
     """Replace each purged span at ``edge`` by its nearest surviving descendants. Add any orphans to ``orphans``."""
-    siblings: list[Span] = []
-    for top in _as_list(store.children_at.pop(edge)):
+    siblings: list[Element] = []
+    for top in store.children(edge):
         if top not in purged:
             siblings.append(top)
             continue
-        actor = store.sorts_as.get(top.first, top.first & INDEX_MASK)
+        actor = store.sorts_as.get(top, top & INDEX_MASK)
         stack = [top]
         while stack:
-            span = stack.pop()
-            if span in purged:
-                for side in reversed(_edges_of(span)):
-                    stack += reversed(_as_list(store.children_at.pop(side, None)))
+            first = stack.pop()
+            if first in purged:
+                stack += reversed(as_list(purged[first].right))
+                stack += reversed(as_list(purged[first].left))
                 continue
-            store.sorts_as.pop(span.first, None)
-            keeps_actor = actor == span.first & INDEX_MASK
+            span, _ = store.span(first)
+            store.sorts_as.pop(first, None)
+            keeps_actor = actor == first & INDEX_MASK
             if is_orphan(span, keeps_actor):
                 orphans.add(span)
                 continue
             if not keeps_actor:
-                store.sorts_as[span.first] = actor
+                store.sorts_as[first] = actor
             span.parent = edge
-            siblings.append(span)
-    if siblings:
-        store.children_at[edge] = siblings if len(siblings) > 1 else siblings[0]
+            siblings.append(first)
+    store.set_children(edge, siblings)
 
 
 def _drop(store: Fugue, span: Span) -> None:
@@ -188,24 +191,24 @@ def _drop(store: Fugue, span: Span) -> None:
     actor = span.first & INDEX_MASK
     store.sorts_as.pop(span.first, None)
     store.spans.remove(span)
-    author = store.authors[actor]
-    author.purge(span)
-    if not author.blocks:
+    store.authors[actor].purge(span)
+    if store.spans.last_of(actor) is None:
         del store.authors[actor]
 
 
-def _move_to_root(store: Fugue, orphans: list[Span]) -> None:
+def _move_to_root(store: Fugue, orphans: set[Span]) -> None:
     """Attach the orphans to the root, sorted by ``seniority``, and rebuild the index by position."""
-    siblings = _as_list(store.children_at.get(ROOT))
+    siblings = store.children(ROOT)
     keys = sorted(map(store.seniority, siblings))
-    for span in orphans:
+    spans = store.spans.unpack()
+    for span in filter(orphans.__contains__, spans):
         span.parent = ROOT
-        key = store.seniority(span)
+        key = store.seniority(span.first)
         at = bisect_left(keys, key)
         keys.insert(at, key)
-        siblings.insert(at, span)
-    store.children_at[ROOT] = siblings if len(siblings) > 1 else siblings[0]
-    store.spans = Spans(in_order(store.children_at))
+        siblings.insert(at, span.first)
+    store.set_children(ROOT, siblings)
+    store.spans = Spans(in_order(store.root, spans))
 
 
 def _range_of(span: Span) -> Range:
@@ -219,12 +222,6 @@ def _edges_of(span: Span) -> tuple[Edge, Edge]:
     return span.first << 1, last_element << 1 | RIGHT
 
 
-def _as_list(children: Span | list[Span] | None) -> list[Span]:
-    if children is None:
-        return []
-    return children if isinstance(children, list) else [children]
-
-
 # -- renumbering -----------------------------------------------------------------------------------------------------
 
 
@@ -234,7 +231,7 @@ def is_worth_renumbering(store: Fugue) -> bool:
     Renumbering a large list takes seconds. It can wait, since operations name elements by id and not by number.
     """
     authors = store.authors.values()
-    size = sum(len(author.seqs) + RUNS_PER_SPAN * sum(map(len, author.blocks)) for author in authors)
+    size = sum(len(author.seqs) for author in authors) + RUNS_PER_SPAN * store.spans.count()
     purged = sum(author.purged_runs for author in authors)
     return size <= max(SMALL_RUNS, 2 * purged)
 
@@ -250,32 +247,27 @@ def renumber(store: Fugue) -> None:
 
     The result is the same whether a later insertion has arrived before the purge or after it.
     """
-    spans = list(store.spans)
+    spans = store.spans.unpack()
     translate = _rebuild_authors(store)
-    by_edge: dict[Edge, list[Span]] = {}
     for span in spans:
         span.first = translate(span.first)
         if span.parent != ROOT:
             span.parent = translate(span.parent >> 1) << 1 | span.parent & RIGHT
-        by_edge.setdefault(span.parent, []).append(span)
-    store.children_at = {edge: siblings[0] if len(siblings) == 1 else siblings for edge, siblings in by_edge.items()}
+    store.link(spans, children_by_edge(spans))
     store.sorts_as = {translate(first): actor for first, actor in store.sorts_as.items()}
     store.on_renumbered(translate)
     store.spans = Spans(_merge_spans(store, spans))
-    for author in store.authors.values():
-        author.blocks = []
-        author.tail = None
-    for span in sorted(store.spans, key=first_of):
-        store.authors[span.first & INDEX_MASK].add(span)
+    store.pack()
 
 
 def _rebuild_authors(store: Fugue) -> Callable[[Element], Element]:
     """Replace the authors that have purged elements. Returns a function from old elements to new ones."""
     old_authors = {actor: author for actor, author in store.authors.items() if author.purged_runs}
+    spans = store.spans.by_actor()
     for actor, old in old_authors.items():
         author = Author()
         count = 0
-        for span in old.spans():
+        for span in spans[actor]:
             low = span.first >> INDEX_BITS
             author.record_new(old.runs_between(low, low + span.size - 1))
             count += span.size
@@ -301,7 +293,7 @@ def _merge_spans(store: Fugue, spans: list[Span]) -> list[Span]:
             last = merged[-1]
             fits = not span.live or last.size + span.size <= SPAN_LONG
             if span.live is last.live and fits and store.can_merge(last, span):
-                del store.children_at[span.parent]
+                last.right = span.right
                 last.size += span.size
                 pieces.append(span.content)
                 continue

@@ -14,7 +14,6 @@ from gossamer.crdt.sequence.author import Range
 from gossamer.crdt.sequence.edits import RANGES_MAX, Erase, write_targets
 from gossamer.crdt.sequence.fugue import Fugue
 from gossamer.crdt.sequence.purge import Purge, finish_renumbering, known_children, purgeable
-from gossamer.crdt.sequence.spans import Span
 from gossamer.crdt.sequence.union import align_purges, unite
 
 PURGED_MAX = 128  # ranges in one purge, which then takes a few milliseconds
@@ -61,20 +60,10 @@ class SequenceStore(Fugue, Store):
 
     def ranges(self, index: int, count: int) -> list[Range]:
         """Return the ``count`` visible values from ``index`` on, as unsorted ranges."""
-        span: Span | None
         span, offset = self.spans.find(index)
         if offset + count <= span.size:
             return self.values_in(span, offset, count)
-        ranges: list[Range] = []
-        while span is not None and count:
-            if span.live:
-                taken = min(count, span.size - offset)
-                ranges += self.values_in(span, offset, taken)
-                count -= taken
-                offset = 0
-            if count:
-                span = self.spans.after(span)
-        return ranges
+        return [values for part in self.spans.visible_parts(index, count) for values in self.values_in(*part)]
 
     def edges(self, actor: int, low: int, high: int) -> Edges:
         author = self.authors[actor]
@@ -94,10 +83,16 @@ class SequenceStore(Fugue, Store):
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
         # ``by`` itself inserts nothing, and its author has seen all its own earlier insertions.
+        limits: dict[int, int] = {}
         for dot in (by, *seen):
             actor = dot & INDEX_MASK
             if actor in self.authors:
-                self.erase(actor, 1, self.authors[actor].count_before((dot >> INDEX_BITS) + 1, 0))
+                count = self.authors[actor].count_before((dot >> INDEX_BITS) + 1, 0)
+                limits[actor] = max(count, limits.get(actor, 0))
+        # Only visible values are visited, or each removal would take longer than the one before.
+        for actor, low, high in self.ranges(0, self.spans.live) if self.spans.live else ():
+            if low <= limits.get(actor, 0):
+                self.erase(actor, low, min(high, limits[actor]))
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
         """Return the pieces that a removal hides, as a list, or the actor of an insertion and its count of elements."""
@@ -123,18 +118,19 @@ class SequenceStore(Fugue, Store):
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
         columns.thaw(self, columns.decode(plain, self.kind), names)
+        self.pack()
 
     def join(self, other: Any, mine: Clock, theirs: Clock) -> None:
         align_purges(self, other, mine, theirs)
         unite(self, other)
+        self.pack()
 
     # -- garbage collection ------------------------------------------------------------------------------------------
 
     def garbage(self) -> Iterator[Any]:
         # The parts have edges and not numbers, since the sequence may be renumbered before they are purged.
         found: list[tuple[int, Edges]] = []
-        blocks = [(actor, block) for actor, author in self.authors.items() for block in author.blocks]
-        for actor, block in blocks:
+        for actor, block in self.spans.by_actor().items():
             tombstones = [(span.first >> INDEX_BITS, span.size) for span in block if not span.live]
             ranges = purgeable(self, [(actor, start, start + size - 1) for start, size in tombstones])
             found += [(actor, self.edges(actor, low, high)) for _, low, high in ranges]

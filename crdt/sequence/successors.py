@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from gossamer.crdt.core.clock import INDEX_BITS
-from gossamer.crdt.sequence.author import Element
 from gossamer.crdt.sequence.sequence import Edges, SequenceStore
+from gossamer.crdt.sequence.span import Element
 
 # A cursor records this many runs without gaps between them. A guess: it covers a sentence with a few corrections.
 ADJACENT_RUNS = 8

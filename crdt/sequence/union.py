@@ -9,14 +9,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.causal import Clock
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
-from gossamer.crdt.sequence.author import Author, Element, Range, first_of
+from gossamer.crdt.sequence.author import Author, Range
 from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue
 from gossamer.crdt.sequence.purge import finish_renumbering, purge
-from gossamer.crdt.sequence.spans import Span
+from gossamer.crdt.sequence.span import Element, Span
+from gossamer.crdt.sequence.spans import first_of
 
 
 class Piece(NamedTuple):
@@ -38,14 +40,16 @@ def align_purges(mine: Fugue, other: Fugue, my_clock: Clock, their_clock: Clock)
     finish_renumbering(other)
     to_purge_here: list[Range] = []
     to_purge_there: list[Range] = []
+    my_spans = cache(mine.spans.by_actor)
+    their_spans = cache(other.spans.by_actor)
     for actor in dict.fromkeys((*mine.authors, *other.authors)):
         my_author = mine.authors.get(actor)
         their_author = other.authors.get(actor)
         seen_here = _count_in(my_clock, actor)
         seen_there = _count_in(their_clock, actor)
         if not _is_aligned(my_author, their_author, seen_here, seen_there):
-            ours = _pieces_of(my_author)
-            theirs = _pieces_of(their_author)
+            ours = [] if my_author is None else _pieces_of(my_author, my_spans()[actor])
+            theirs = [] if their_author is None else _pieces_of(their_author, their_spans()[actor])
             to_purge_here += _ranges_of(mine, actor, lacking(ours, theirs, seen_there))
             to_purge_there += _ranges_of(other, actor, lacking(theirs, ours, seen_here))
     mine_before = mine.copy() if to_purge_here and to_purge_there else mine
@@ -98,12 +102,10 @@ def _is_aligned(one: Author | None, other: Author | None, seen_by_one: int, seen
     return first_lacking > seen_by_one
 
 
-def _pieces_of(author: Author | None) -> list[Piece]:
-    """Return all its elements, sorted by id."""
-    if author is None:
-        return []
+def _pieces_of(author: Author, spans: list[Span]) -> list[Piece]:
+    """Return the elements of the author's sorted ``spans``, by id."""
     pieces: list[Piece] = []
-    for span in author.spans():
+    for span in spans:
         low = span.first >> INDEX_BITS
         high = low + span.size - 1
         for first_seq, width, times in author.runs_between(low, high):
@@ -181,18 +183,14 @@ def unite(mine: Fugue, other: Fugue) -> bool:
         own = mine.authors.get(actor) or Author()
         if not (own.is_prefix_of(author) or author.is_prefix_of(own)):
             return False
+    for removed in _removed_by(other, mine):
+        mine.hide(*removed)
     missing: dict[int, list[Span]] = {}
     for actor, author in other.authors.items():
         own = mine.authors.get(actor) or Author()
         known = own.count
-        for span in author.spans():
-            start = span.first >> INDEX_BITS
-            if start > known:
-                break
-            if not span.live:
-                mine.hide(actor, start, min(known, start + span.size - 1))
         if author.count > known:
-            missing[actor] = _spans_after(author, actor, known)
+            missing[actor] = _spans_after(other, actor, known)
             own.record_new(author.runs())
             own.has_gaps |= author.has_gaps
             own.tail = None
@@ -200,10 +198,10 @@ def unite(mine: Fugue, other: Fugue) -> bool:
 
     orders: dict[Edge, SiblingOrder] = {}
 
-    def index_among(siblings: list[Span], new: Span) -> int:
+    def index_among(siblings: list[Element], new: Span) -> int:
         if new.parent not in orders:
-            theirs = other.children_at.get(new.parent)
-            orders[new.parent] = SiblingOrder(theirs if type(theirs) is list else [new], other.rank, mine.seniority)
+            theirs = other.children(new.parent) or [new.first]
+            orders[new.parent] = SiblingOrder(theirs, other.rank, mine.seniority)
         return orders[new.parent].index_among(siblings, new)
 
     for span in _parents_first(missing):
@@ -214,18 +212,28 @@ def unite(mine: Fugue, other: Fugue) -> bool:
     return True
 
 
-def _spans_after(author: Author, actor: int, known: int) -> list[Span]:
-    """Return the author's elements after the number ``known``, as spans."""
+def _removed_by(other: Fugue, mine: Fugue) -> list[Range]:
+    """Return the elements that are visible in ``mine``, and tombstones in ``other``."""
+    removed = []
+    for span in mine.spans.abridged():
+        if span.live:
+            actor = span.first & INDEX_MASK
+            low = span.first >> INDEX_BITS
+            overlaps = other.spans_among(actor, low, low + span.size - 1)
+            removed += [(actor, begin, end) for counterpart, begin, end in overlaps if not counterpart.live]
+    return removed
+
+
+def _spans_after(store: Fugue, actor: int, known: int) -> list[Span]:
+    """Return the actor's elements after the number ``known``, as spans."""
     spans = []
-    for span in author.spans():
-        start = span.first >> INDEX_BITS
-        if start > known:
-            spans.append(span)
-        elif start + span.size - 1 > known:
-            skipped = known - start + 1
+    for span, begin, _ in store.spans_among(actor, known + 1, store.authors[actor].count):
+        skipped = begin - (span.first >> INDEX_BITS)
+        if skipped:
             last_known = known << INDEX_BITS | actor
             content = span.content[skipped:] if span.live else None
-            spans.append(Span(last_known + ONE, span.size - skipped, content, last_known << 1 | RIGHT, span.live))
+            span = Span(last_known + ONE, span.size - skipped, content, last_known << 1 | RIGHT, span.live)
+        spans.append(span)
     return spans
 
 
@@ -259,8 +267,10 @@ class SiblingOrder:
 
     __slots__ = ("_last_index", "_last_position", "_last_seniority", "_positions", "_seniority", "_their_rank")
 
-    def __init__(self, theirs: list[Span], rank: Callable[[Span], bytes], seniority: Callable[[Span], Any]) -> None:
-        self._positions = {span.first: position for position, span in enumerate(theirs)}
+    def __init__(
+        self, theirs: list[Element], rank: Callable[[Element], bytes], seniority: Callable[[Element], Any]
+    ) -> None:
+        self._positions = {first: position for position, first in enumerate(theirs)}
         self._their_rank = rank
         self._seniority = seniority
         # Describes the span that was added last: its position on their side, its seniority, and its index on ours.
@@ -268,15 +278,15 @@ class SiblingOrder:
         self._last_seniority: Any = None
         self._last_index = 0
 
-    def index_among(self, siblings: list[Span], new: Span) -> int:
+    def index_among(self, siblings: list[Element], new: Span) -> int:
         """Return where ``new`` belongs in ``siblings``. The caller must insert it there."""
         position = self._positions[new.first]
-        seniority = self._seniority(new)
+        seniority = self._seniority(new.first)
         rank, _, _ = seniority
         follows_last = self._last_position < position and self._last_seniority <= seniority
         index = self._last_index + 1 if follows_last else 0
         while index < len(siblings):
-            sibling_position = self._positions.get(siblings[index].first)
+            sibling_position = self._positions.get(siblings[index])
             sibling_seniority = self._seniority(siblings[index])
             sibling_rank, _, _ = sibling_seniority
             if sibling_position is not None and rank == sibling_rank == self._their_rank(siblings[index]):

@@ -14,7 +14,7 @@ from gossamer.crdt.types.cursor import SequenceHandle
 
 def names_in(store: SequenceStore) -> list[Name]:
     """Return the names of the visible elements, in their order."""
-    spans = [span for span in store.spans if span.live]
+    spans = [span for span in store.spans.abridged() if span.live]
     places = [span.first + (offset << INDEX_BITS) for span in spans for offset in range(len(span.content))]
     if isinstance(store, ListStore):
         return [store.name(place) for place in places]

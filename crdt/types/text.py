@@ -66,20 +66,12 @@ class TextStore(SequenceStore):
     erase = SequenceStore.hide  # a text has no moves to follow
 
     def content(self) -> str:
-        return "".join([span.content for span in self.spans if span.live])
+        return "".join(self.spans.contents())
 
     def part(self, index: int, count: int) -> str:
         """Return ``count`` visible code points, starting at ``index``. The caller has checked that they exist."""
-        span: Any
-        span, offset = self.spans.find(index)
-        pieces = []
-        while count:
-            if span.live:
-                pieces.append(span.content[offset : offset + count])
-                count -= len(pieces[-1])
-                offset = 0
-            span = self.spans.after(span)
-        return "".join(pieces)
+        parts = self.spans.visible_parts(index, count)
+        return "".join([span.content[offset : offset + size] for span, offset, size in parts])
 
     def value(self, names: ActorTable) -> str:
         return self.content()

@@ -1,6 +1,6 @@
 """The speed and size of documents, beside pycrdt and loro.
 
-    python -m gossamer.bench.crdt [rates|traces|together|states]… [--json]
+    python -m gossamer.bench.crdt [rates|traces|together|states|tombstones]… [--json]
 
 Each part prints a table of figures, targets and ratios. Above 1x, gossamer is better. Ratios hold on a busy machine,
 and absolute figures only on a quiet one. Where a target is missed, a note shows where the time went.
@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from gossamer.bench import libraries
+from gossamer.bench import libraries, tombstones
 from gossamer.bench.editing import CONCURRENT, SEQUENTIAL, alone, sides, together, trace
 from gossamer.bench.libraries import (
     ACTOR,
@@ -275,6 +275,7 @@ PARTS: dict[str, Callable[[], Iterator[Line]]] = {
     "traces": lambda: traces(SEQUENTIAL, alone),
     "together": lambda: traces(CONCURRENT, together),
     "states": states,
+    "tombstones": tombstones.lines,
 }
 
 

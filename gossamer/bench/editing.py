@@ -160,7 +160,15 @@ def schedule(txns: list[dict[str, Any]]) -> list[tuple[int, int, list[int]]]:
 
 
 def together(side: Any, read: dict[str, Any]) -> Spent:
-    """Replay a session of several writers. Before each edit, a replica gets exactly what its writer had seen."""
+    _, cost = replay_together(side, read)
+    return cost
+
+
+def replay_together(side: Any, read: dict[str, Any]) -> tuple[Any, Spent]:
+    """Replay a session of several writers, and return one of their replicas, with the cost.
+
+    Before each edit, a replica gets exactly what its writer had seen.
+    """
     txns = read["txns"]
     plan = schedule(txns)
     replicas = {agent: side(chr(97 + agent)) for agent in sorted({txn["agent"] for txn in txns})}
@@ -189,4 +197,4 @@ def together(side: Any, read: dict[str, Any]) -> Spent:
     if ends != {read["endContent"]}:  # libraries may order concurrent inserts differently, so this is no error
         print(f"{side.__name__}: the replicas converged, but not on the trace's final text", file=sys.stderr)
     size = sum(len(update) for updates in made for update in updates)
-    return Spent(live, live, size / len(txns))
+    return replicas[min(replicas)], Spent(live, live, size / len(txns))

@@ -81,7 +81,7 @@ def all_is_large():
         patched.setattr("gossamer.crdt.sequence.columns.RUNS_TOGETHER", 2)
         patched.setattr("gossamer.crdt.sequence.columns.SPAN_LONG", 2)
         patched.setattr("gossamer.crdt.sequence.columns.SORTED_TOGETHER", 2)
-        patched.setattr("gossamer.crdt.sequence.author.BLOCK_MAX", 2)
+        patched.setattr("gossamer.crdt.sequence.leaf_index.BLOCK_MAX", 2)
         yield
 
 

@@ -185,7 +185,7 @@ def test_columns_are_read_alike_or_refused_alike(seed: int, damages: list[tuple[
         holder = Document("a")
         inside.root(holder).children["t"] = store
         require_sound(holder)
-        authors = [([s.first for s in each.spans()], each.has_gaps, each.count) for each in store.authors.values()]
+        authors = [span.first for span in store.spans], [(it.has_gaps, it.count) for it in store.authors.values()]
         seen.append((store.content(), (authors, columns.freeze(store, names))))
     assert seen[0] == seen[1]
     assert damages or seen[0][1] is not None

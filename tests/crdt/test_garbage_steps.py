@@ -26,7 +26,7 @@ def all_is_large():
     with (
         mock.patch("gossamer.crdt.engine.garbage.STEP_WORK", 1),
         mock.patch("gossamer.crdt.sequence.sequence.PURGED_MAX", 1),
-        mock.patch("gossamer.crdt.sequence.author.BLOCK_MAX", 2),
+        mock.patch("gossamer.crdt.sequence.leaf_index.BLOCK_MAX", 2),
         mock.patch.object(purge, "is_worth_renumbering", lambda store: False),
     ):
         yield

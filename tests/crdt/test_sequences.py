@@ -327,7 +327,7 @@ def test_a_long_session_in_narrow_nodes(kind: str, seed: int, monkeypatch: pytes
     """Trees as deep as a book's, with little text: everything that is rare in one of the usual width happens here."""
     monkeypatch.setattr("gossamer.crdt.sequence.spans.NODE_MAX", 4)
     monkeypatch.setattr("gossamer.crdt.sequence.spans.NODE_LOADED", 2)
-    monkeypatch.setattr("gossamer.crdt.sequence.author.BLOCK_MAX", 3)
+    monkeypatch.setattr("gossamer.crdt.sequence.leaf_index.BLOCK_MAX", 3)
     for module in ("edits", "fugue"):
         monkeypatch.setattr(f"gossamer.crdt.sequence.{module}.SPAN_MAX", 3)
     rng, docs = random.Random(seed), apart(*ACTORS)
