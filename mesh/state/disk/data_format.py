@@ -6,6 +6,7 @@
     4  snapshots with pruned logs
     5  large maps in blocks
     6  tasks with undos, clean-ups that can be retried, packed changes, and blocks with rows or stored as deltas
+    7  marks of removals that stay for good
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 
@@ -22,7 +23,7 @@ from pathlib import Path
 from gossamer.mesh.base.errors import StorageFault, UnknownDataFormat
 from gossamer.transport.system.files import write_atomically
 
-FORMAT = 6
+FORMAT = 7
 FILE = "state.format"
 UNFINISHED_RESTORE = b"unfinished restore\n"  # in place of the number
 _BYTES_MAX = 64
