@@ -43,6 +43,7 @@ def test_shipped_tests():
 @pytest.mark.parametrize("package", ["crdt", "mesh", "sim"])
 def test_a_projects_own_package_of_the_same_name_keeps_its_explanations(pytester, monkeypatch, package):
     pytester.mkpydir(package).joinpath("checks.py").write_text("def check(count):\n    assert count + 1 == 3\n")
-    result = run(pytester, monkeypatch, f"from {package}.checks import check\ndef test_count():\n    check(6)\n")
+    test = f"from {package}.checks import check\ndef test_count():\n    check(6)\n"
+    result = run(pytester, monkeypatch, test, conftest=f"pytest.register_assert_rewrite({package!r})")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["E *assert (6 + 1) == 3"])

@@ -15,6 +15,7 @@ from gossamer.mesh.control.data_directories import SOCKET
 from gossamer.mesh.control.errors import ConnectionLost
 from gossamer.mesh.control.session import Kind, pack
 from gossamer.mesh.control.socket_session import HELLO, frame
+from gossamer.mesh.protocol.record import RELEASE
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import FakeNode, served
 
@@ -29,7 +30,7 @@ async def test_a_request_whose_answer_breaks_off_is_not_sent_again(tmp_path: Pat
 
     async def break_off(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if await reader.read(1000):
-            writer.write(frame(pack({"ok": True})))
+            writer.write(frame(pack({"ok": True, "release": RELEASE})))
             asked.append(await reader.read(1000))
             writer.write(frame(pack([1, Kind.END, "x" * 100]))[:answered_bytes])
         writer.close()

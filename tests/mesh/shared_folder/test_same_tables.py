@@ -19,7 +19,6 @@ MODULES = (
 
 # The rows of the manual, each with a pattern for the cases that fail because of it.
 DIFFERENCES = {
-    "an empty table": None,
     "`==`": None,
     "transactions": None,
     "what an `edit` excludes": None,

@@ -153,7 +153,8 @@ async def ended_with(**event: Any) -> Any:
     """The result of an MCP call for this last event, as the control socket sends it."""
 
     async def events(id: str) -> Any:
-        yield SimpleNamespace(seq=1, question=None, is_parts=False, text="why", value="result", **event)
+        fields = {"question": None, "is_parts": False, "voided": (), "step_try": None}
+        yield SimpleNamespace(seq=1, text="why", value="result", **fields, **event)
 
     access = SimpleNamespace(events=events, submit=AsyncMock(return_value="id"))
     return await TaskCall(AsyncMock(), access, Stopping(), Progress(AsyncMock())).run(
