@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 from collections.abc import Iterator
 
 from gossamer.crdt.core.decoding import InvalidText, decode_blocks
@@ -22,6 +23,9 @@ class FileText:
     def __init__(self, source: Source, encoding: str | None = None) -> None:
         self._source = source
         self._encoding = encoding
+        if encoding and not codecs.lookup(encoding).name.startswith("utf") and _is_unicode(source):
+            # A script that names the code page of one sender would garble the files of the next.
+            raise BadFile([Problem(f"the file is valid Unicode, and not {encoding}", "leave out --encoding")])
         self.head = ""  # its beginning
         for block in self.blocks():
             self.head += block
@@ -36,3 +40,13 @@ class FileText:
             remedy = "check --encoding, or correct the line" if self._encoding else NAME_ENCODING
             problem = Problem(f"this line is not valid {wrong.encoding}", remedy, wrong.line)
             raise BadFile([problem], unit="line") from None
+
+
+def _is_unicode(source: Source) -> bool:
+    """Whether the file is valid in a form of Unicode, and has more than ASCII, which all code pages share."""
+    try:
+        for _ in decode_blocks(source.blocks()):
+            pass
+    except InvalidText:
+        return False
+    return not all(block.isascii() for block in source.blocks())

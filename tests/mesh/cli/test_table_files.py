@@ -194,6 +194,16 @@ async def test_a_file_in_a_code_page_is_imported_only_with_its_encoding(
         assert sales["2"].item == item
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
+async def test_a_unicode_file_is_not_read_in_a_code_page(encoding: str, capsys: Capture) -> None:
+    async with serving() as node:
+        sales = node.table("sales", Sale)
+        assert await load("no;item;unit_price\n1;Zoë;1\n".encode(encoding), "--id", "no", "--encoding", "cp1252") == 2
+        assert "leave out --encoding" in capsys.readouterr().err
+        assert not sales
+        assert await load(b"no;item;unit_price\n1;Zoe;1\n", "--id", "no", "--encoding", "cp1252") == 0
+
+
 @pytest.mark.parametrize("way", ["running node", "stopped node", "standard input"])
 async def test_an_invalid_byte_at_the_end_of_a_large_file_writes_nothing(
     way: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
