@@ -11,6 +11,9 @@ from gossamer.crdt.core.name_table import NameTable
 # Imported here, or the module of the same name would take the place of the function.
 from gossamer.sim.scenario import scenario as scenario
 
+if __name__ == "sim":  # a checkout on the path would otherwise load a second copy of each module
+    raise ModuleNotFoundError("No module named 'sim'. That folder of gossamer is gossamer.sim", name="sim")
+
 # The names, by their module. Type checkers read ``__init__.pyi``, which ``python -m tests.stubs`` generates.
 _NAMES = {
     "gossamer.mesh.base.messages": "LinkMessage",

@@ -3,11 +3,13 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from gossamer.mesh.base.own_code import is_own_code
 
+ROOT = Path(__file__).parents[1]
 NAMES = ("bench", "crdt", "mesh", "sim", "tests", "transport")
 IMPORTS = f"""
 import {", ".join(NAMES)}
@@ -85,6 +87,12 @@ def test_a_task_records_the_errors_of_such_a_module_with_their_classes(module, t
     (tmp_path / "program.py").write_text(RECORDED_ERROR.format(module=module))
     done = run(tmp_path, "program")
     assert done.stdout == "True True\n", done.stderr
+
+
+@pytest.mark.parametrize("module", ["crdt.document", "mesh", "sim.running", "transport.errors"])
+def test_a_checkout_has_no_second_names_for_its_modules(module):
+    done = subprocess.run([sys.executable, "-c", f"import {module}"], cwd=ROOT, capture_output=True, text=True)
+    assert "ModuleNotFoundError" in done.stderr and f"gossamer.{module.partition('.')[0]}" in done.stderr
 
 
 @pytest.mark.parametrize("module", ["gossamer", "gossamer.mesh.node", "gossamer.transport.link", "gossamer.sim.world"])

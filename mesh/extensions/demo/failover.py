@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 from typing import Any, Protocol
 
 from gossamer.mesh.control.errors import ControlError
@@ -23,7 +22,7 @@ class StepReporter(Protocol):
 
 async def failover(reporter: StepReporter, cluster: Cluster, asker: NodeProcess) -> None:
     """Two more processes with an agent; the one that runs ``asker``'s task is killed when half of it is done."""
-    workers = [cluster.add_node(name, Path(demo_agent.__file__)) for name in ("dan", "eve")]
+    workers = [cluster.add_node(name, demo_agent.__name__) for name in ("dan", "eve")]
     reporter.chapter(
         "failover", "dan and eve run an agent. ann submits a task, and the process that runs it is killed."
     )

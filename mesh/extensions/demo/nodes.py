@@ -35,7 +35,7 @@ LINES_MAX = 20  # lines of a node's standard error that are shown when a step fa
 class NodeProcess:
     """One node in its own process, with its data directory and its output."""
 
-    def __init__(self, name: str, cluster: Cluster, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
+    def __init__(self, name: str, cluster: Cluster, program: str | None = None, options: tuple[str, ...] = ()) -> None:
         self.name = name
         self.data = cluster.folder / name
         self.id = ""
@@ -47,7 +47,7 @@ class NodeProcess:
 
     async def start(self, *options: str) -> dict[str, Any]:
         """Start the process with further ``options``, and return its ready event. Raises ``Unanswered`` if it ends."""
-        command = ["up"] if self.program is None else ["run", str(self.program)]
+        command = ["up"] if self.program is None else ["run", self.program]
         with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
             self._child = await ChildProcess.start(
                 sys.executable, "-m", "gossamer.mesh.cli", *command, self.name, "--json", "--chaos",
@@ -147,8 +147,8 @@ class Cluster:
         self.environment = {**inherited, "PYTHONPATH": path, "XDG_STATE_HOME": str(self.folder / "state")}
         return self
 
-    def add_node(self, name: str, program: Path | None = None, *options: str) -> NodeProcess:
-        """A new node, not started yet; with the agents of ``program``, and more ``options`` of ``gossamer up``."""
+    def add_node(self, name: str, program: str | None = None, *options: str) -> NodeProcess:
+        """A new node, not started yet; with the agents of the module ``program``, and more ``options`` of ``up``."""
         node = NodeProcess(name, self, program, options)
         self.nodes.append(node)
         return node

@@ -28,7 +28,7 @@ class Playground:
     """The demo's nodes, and the fault injected into each: "killed", "cut" (partitioned) or "frozen"."""
 
     def __init__(self, cluster: Cluster, names: tuple[str, ...] = NAMES) -> None:
-        self._nodes = {name: cluster.add_node(name, Path(demo_newsroom.__file__), "--no-discovery") for name in names}
+        self._nodes = {name: cluster.add_node(name, demo_newsroom.__name__, "--no-discovery") for name in names}
         self._faults: dict[str, str] = {}
         self._addresses: dict[str, str] = {}
         self._lock = asyncio.Lock()
