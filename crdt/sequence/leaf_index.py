@@ -1,4 +1,4 @@
-"""Finds the leaf that has the span of an element, in 12 B for each span."""
+"""Finds where the span of an element begins, and which leaf has it if it is packed, in 12 B for each span."""
 
 from __future__ import annotations
 

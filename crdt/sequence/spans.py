@@ -36,7 +36,7 @@ class TreeNode:
     A packed leaf has ``packed`` and ``content`` instead of children.
     """
 
-    __slots__ = ("children", "content", "is_used", "leaf_number", "live", "packed", "parent")
+    __slots__ = ("children", "content", "is_indexed", "is_used", "leaf_number", "live", "packed", "parent")
 
     def __init__(self, children: list[Any], leaf_number: int = 0) -> None:
         self.children = children
@@ -46,6 +46,7 @@ class TreeNode:
         self.packed: bytes | None = None
         self.content: Any = None
         self.is_used = True  # since it was last checked
+        self.is_indexed = True  # whether the index has this leaf for all its spans. That matters only once it is packed
         if leaf_number:
             for span in children:
                 span.leaf = leaf_number
@@ -61,6 +62,7 @@ class Spans:
     """All spans of one sequence in document order, including tombstones."""
 
     __slots__ = (
+        "_by_first",
         "_cached",
         "_cached_index",
         "_index",
@@ -75,6 +77,7 @@ class Spans:
         """``by_key`` has the same spans, sorted by actor and number, if the caller has sorted them."""
         self._leaves: list[Any] = [None]  # by number; None for a removed one
         self._unpacked: list[TreeNode] = []  # in no order. A removed leaf stays here until it is checked
+        self._by_first = {span.first: span for span in spans}  # the unpacked spans
         self._next_checked = 0  # a position in ``_unpacked``, the hand of the clock algorithm
         self._build([self._new_leaf(list(spans[at : at + NODE_LOADED])) for at in range(0, len(spans), NODE_LOADED)])
         self._index = LeafIndex(sorted(spans, key=_key) if by_key is None else by_key)
@@ -106,7 +109,9 @@ class Spans:
         for leaf in self._leaves_in_order():
             twin = TreeNode([span.copy() for span in leaf.children], leaf.leaf_number)
             if leaf.packed is None:
+                twin.is_indexed = leaf.is_indexed
                 copy._unpacked.append(twin)
+                copy._by_first.update({span.first: span for span in twin.children})
             else:
                 twin.live = leaf.live
                 twin.packed = leaf.packed
@@ -132,6 +137,8 @@ class Spans:
         leaf.is_used = True
         if leaf.packed is not None:
             leaf.children = unpack(leaf.packed, leaf.content)
+            for span in leaf.children:
+                self._by_first[span.first] = span
             leaf.packed = None
             leaf.content = None
             self._unpacked.append(leaf)
@@ -147,6 +154,7 @@ class Spans:
             for leaf in self._unpacked:
                 self._pack(leaf)
             self._unpacked = []
+            self._by_first = {}
 
     def pack_unused(self) -> Sequence[Span]:
         """Check the next unpacked leaf, and pack it unless it was used since its last check. Returns its spans then."""
@@ -163,10 +171,15 @@ class Spans:
         self._next_checked = at
         spans = leaf.children
         self._pack(leaf)
+        for span in spans:
+            del self._by_first[span.first]
         return spans
 
     def _pack(self, leaf: TreeNode) -> None:
         if leaf.children:
+            if not leaf.is_indexed:
+                self._index.move(leaf.children, leaf.leaf_number)
+                leaf.is_indexed = True
             leaf.packed, leaf.content = pack(leaf.children)
             leaf.children = _NO_CHILDREN
             self._recent = GAP
@@ -217,18 +230,19 @@ class Spans:
 
     def _span_at(self, first: Element, leaf_number: int) -> Span | None:
         """Return the span for a result of the index."""
-        if first:
-            leaf = self._leaves[leaf_number]
-            leaf.is_used = True
-            for span in leaf.children or self._spans_of(leaf):
-                if span.first == first:
-                    self._recent = span
-                    return span  # type: ignore[no-any-return]
-        return None
+        if not first:
+            return None
+        if first not in self._by_first:
+            self._spans_of(self._leaves[leaf_number])
+        self._recent = self._by_first[first]
+        return self._recent
 
     def span(self, element: Element) -> tuple[Span, int]:
         """Return the span of an existing element, and its offset there."""
-        span: Any = self._recent
+        span: Any = self._by_first.get(element)
+        if span is not None:
+            return span, 0
+        span = self._recent
         distance = element - span.first
         if distance & INDEX_MASK or not 0 <= distance >> INDEX_BITS < span.size:
             first, leaf_number = self._index.up_to(element)
@@ -238,6 +252,8 @@ class Spans:
 
     def span_from(self, element: Element) -> Span | None:
         """Return the span that has ``element``, or else the next one of its actor."""
+        if element in self._by_first:
+            return self._by_first[element]
         distance = element - self._recent.first
         if not distance & INDEX_MASK and 0 <= distance >> INDEX_BITS < self._recent.size:
             return self._recent
@@ -374,12 +390,15 @@ class Spans:
         spans.insert(at, right)
         right.leaf = leaf.leaf_number
         self._index.add(right.first, right.leaf)
+        self._by_first[right.first] = right
+        leaf.is_used = True
         if len(spans) > NODE_MAX:
             self._split_leaf(leaf, at)
 
     def set_first(self, span: Span, first: Element) -> None:
         """Let ``span`` begin at another element. The caller adjusts sizes and content."""
         self._index.replace(span.first, first)
+        self._by_first[first] = self._by_first.pop(span.first)
         span.first = first
 
     def grow(self, span: Span, content: Any, size: int) -> None:
@@ -430,6 +449,7 @@ class Spans:
         node = self._leaves[span.leaf]
         node.children.remove(span)
         self._index.remove(span.first)
+        del self._by_first[span.first]
         self._recent = GAP
         while not node.children and node.parent is not None:
             if node.leaf_number:
@@ -443,7 +463,8 @@ class Spans:
         """Update the counts above ``span``, which has ``delta`` more visible elements."""
         if self._cached is not span or not span.live:
             self._cached = None
-        node: TreeNode | None = self._leaves[span.leaf]
+        node: Any = self._leaves[span.leaf]
+        node.is_used = True
         while node is not None:
             node.live += delta
             node = node.parent
@@ -452,6 +473,7 @@ class Spans:
         leaf.children.insert(at, new)
         new.leaf = leaf.leaf_number
         self._index.add(new.first, new.leaf)
+        self._by_first[new.first] = new
         self._recent = new
         leaf.is_used = True
         if new.live:
@@ -466,10 +488,15 @@ class Spans:
     def _split_leaf(self, leaf: TreeNode, newest: int) -> None:
         """Split an overfull leaf, whose latest span is at the position ``newest``, and then each overfull ancestor."""
         spans = leaf.children
-        # After an append, more are likely. Leaving the leaf full then saves memory, and entries of the index stay.
-        kept = newest if newest == len(spans) - 1 else len(spans) // 2
-        right = self._new_leaf(spans[kept:])
-        self._index.move(right.children, right.leaf_number)
+        if newest == len(spans) - 1:
+            # After an append, more are likely, so the leaf stays full.
+            kept = newest
+            right = self._new_leaf(spans[kept:])
+            self._index.move(right.children, right.leaf_number)
+        else:
+            kept = len(spans) // 2
+            right = self._new_leaf(spans[kept:])
+            right.is_indexed = False
         node = leaf
         while True:
             del node.children[kept:]
