@@ -32,6 +32,7 @@ BENCHES = {
     "dask_joblib": "joblib loops with large arrays on a MeshCluster, beside an earlier release",
     "task_release": "short and three-step tasks, beside another installation of gossamer",
     "start_release": "time to a first write, and idle memory, beside another installation of gossamer",
+    "edits": "edits of texts and lists with many tombstones, beside an earlier release",
     "waits": "starts, first queries, blocking calls and short commands, beside an earlier release and SQLite",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "CPU time of an A2A call, beside a2a-sdk's own server",
@@ -59,6 +60,7 @@ OPTIONS = ("--json", "--large")
 IN_CHECKOUT = (
     "task_release",
     "start_release",
+    "edits",
     "waits",
     "cluster",
     "folder_push",
