@@ -39,6 +39,8 @@ MANIFEST = "manifest.json"
 MANIFEST_BYTES_MAX = 16 << 20
 TRAILER = b"\ngossamer backup sha256 "
 TRAILER_BYTES = len(TRAILER) + 64 + 1
+START_BYTES = 512
+START_SIGNS = (b"PK\x03\x04", MANIFEST.encode(), b'"created"', b'"members"', b'"node.key"')  # in those first bytes
 BLOCK_BYTES = 1 << 20
 PARTIAL = ".partial"
 PREVIOUS = ".previous"
@@ -165,8 +167,8 @@ class BackupWriter:
     """Writes a backup: call ``begin``, ``write`` the files in manifest order, ``finish``, and always ``close``.
 
     ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it. If members
-    are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``. If ``path`` has a
-    member that has since left, lost data, or been skipped or replaced by a much smaller one, it becomes PATH.previous.
+    are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``. A file that has a
+    member which its replacement lacks is kept as PATH.previous, and one that is no backup is refused.
 
     An encrypted backup replaces no file. Without the private key, it cannot tell whether that file has more.
     """
@@ -182,6 +184,7 @@ class BackupWriter:
             raise BackupError(f"the folder {self._path.parent} does not exist. Create it first")
         if self._recipients and self._path.exists():
             raise BackupError(f"{path} exists, and an encrypted backup replaces no file. Put the date into its name")
+        _refuse_foreign(self._path)
         self.scratch = _make_scratch(self._path.parent)
         self._draft = self.scratch / "draft"
         self._opened = ExitStack()
@@ -229,54 +232,52 @@ class BackupWriter:
                 target = _unused_name(target)
             rename_new(self._draft, target)
         else:
-            if not missing:
-                self._keep_previous()
+            if missing and _is_foreign(target):
+                target = _unused_name(target)
+            _refuse_foreign(target)  # it may have appeared during the backup
+            self._keep_previous(target)
             replace(self._draft, target)
         sync_folder(target.parent)
         if missing:
             saved = ", ".join(member.name for member in self._backup.members)
             raise incomplete(missing, f"{target} has the other members: {saved}. ")
 
-    def _keep_previous(self) -> None:
-        """Keep the file that is about to be replaced, if it has data that the new one lacks.
+    def _keep_previous(self, path: Path) -> None:
+        """Rename the file that is about to be replaced, if it may have data that the new one lacks.
 
-        A member that has left may have run since without reaching the others, and a skipped one may be dead. No node
-        can know that, so the last file that has the member is not destroyed.
+        An absent member may be dead, or may have run since without reaching the others. No node can know that, so the
+        last file that has the member is never destroyed.
         """
-        backup = self._backup
-        damaged = {member.id for member in backup.members if member.damaged_records}
-        earlier = _manifest_of(self._path)
-        previous = self._path.with_name(self._path.name + PREVIOUS)
+        if not path.exists() or not path.stat().st_size:
+            return
+        earlier = _manifest_of(path)
         if earlier is None:
-            if backup.left or backup.skipped or damaged:
-                previous = _unused_name(previous)
-                replace(self._path, previous)
-                log.warning("the previous backup is encrypted or unreadable, and may have more. It is now %s", previous)
-            return
-        excused = (*backup.left, *backup.skipped)
-        absent = _absent_members(earlier, backup)
-        omitted = [member.name for member in absent if member.name in excused or _has_shrunk(member, earlier, backup)]
-        has_new_loss = any(member.id in damaged and not member.damaged_records for member in earlier.members)
-        if not (omitted or has_new_loss):
-            return
-        if previous.exists():
-            dated = _unused_name(previous.with_name(f"{previous.name}-{backup.created:%Y%m%d-%H%M%S}"))
-            if any(member.damaged_records for member in earlier.members):
-                # A file that lacks data itself must not take the place of the last complete one.
-                previous = dated
-            elif _has_only_copy(previous, earlier, backup):
-                replace(previous, dated)
-                log.warning("%s may have the only copy of a member, so it is now %s", previous, dated)
-        replace(self._path, previous)
-        if omitted:
+            kept = self._set_aside(path, earlier)
+            log.warning("the previous backup is encrypted or unreadable, and may have more. It is now %s", kept)
+        elif lacking := _lacking_members(earlier, self._backup):
+            kept = self._set_aside(path, earlier)
             log.warning(
-                "this backup lacks members that were skipped, were replaced by much smaller ones, or have left: %s. "
-                "The one before it is now %s. If one of them has run since it left, start it, and back up again",
-                ", ".join(omitted),
-                previous,
+                "this backup lacks members of the one before it, or data that they have lost to a damaged disk: %s. "
+                "That one is now %s. Delete it once you no longer need their data",
+                ", ".join(member.name for member in lacking),
+                kept,
             )
-        if has_new_loss:
-            log.warning("this backup lacks data that was lost to a damaged disk. The one before it is now %s", previous)
+
+    def _set_aside(self, path: Path, earlier: Backup | None) -> Path:
+        """Rename ``path``, whose manifest is ``earlier``, to PATH.previous or a dated name. Returns the new name."""
+        previous = path.with_name(path.name + PREVIOUS)
+        if previous.exists():
+            dated = _unused_name(previous.with_name(f"{previous.name}-{self._backup.created:%Y%m%d-%H%M%S}"))
+            # A file that may lack data itself must not take the place of the last complete one.
+            if earlier is None or any(member.damaged_records for member in earlier.members) or _is_foreign(previous):
+                rename_new(path, dated)
+                return dated
+            oldest = _manifest_of(previous)
+            if oldest is None or _lacking_members(oldest, earlier, self._backup):
+                rename_new(previous, dated)
+                log.warning("%s may have the only copy of a member, so it is now %s", previous, dated)
+        replace(path, previous)
+        return previous
 
     def close(self) -> None:
         with suppress(OSError):  # a full disk fails again, and the draft is discarded anyway
@@ -370,38 +371,42 @@ def _unused_name(path: Path) -> Path:
 
 
 def _manifest_of(path: Path) -> Backup | None:
-    """Return a backup's manifest, unverified, or None if it is encrypted or unreadable. Other files have no members."""
+    """Return a backup's manifest, unverified, or None if it is encrypted or unreadable."""
+    try:
+        with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
+            return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup)
+    except Exception:  # noqa: BLE001 - ``zipfile`` reports damage in many ways, and none may prevent a new backup
+        return None
+
+
+def _is_foreign(path: Path) -> bool:
+    """Whether ``path`` has content, but neither the beginning nor the end of a backup."""
+    if not path.is_file():
+        return path.exists()
     try:
         with path.open("rb") as file:
             if is_encrypted(file):
-                return None
-        with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
-            return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup)
-    except PermissionError:
-        return None
-    except Exception:  # noqa: BLE001 - ``zipfile`` reports damage in many ways, and none may prevent a new backup
-        return Backup(now(), ())
+                return False
+            start = file.read(START_BYTES)
+            file.seek(max(0, os.fstat(file.fileno()).st_size - TRAILER_BYTES))
+            end = file.read()
+    except PermissionError:  # such as the backup of another user, which is then renamed
+        return False
+    signs = sum(sign in start for sign in START_SIGNS)  # damage may have destroyed some
+    return bool(start) and signs <= len(START_SIGNS) // 2 and not end.startswith(TRAILER)
 
 
-def _absent_members(backup: Backup, *others: Backup) -> list[BackupMember]:
-    """Return the members of ``backup`` that none of the ``others`` has."""
-    ids = {member.id for other in others for member in other.members}
-    return [member for member in backup.members if member.id not in ids]
+def _refuse_foreign(path: Path) -> None:
+    if _is_foreign(path):
+        raise BackupError(f"{path} exists, and is not a backup. Give the backup another name, or delete that file")
 
 
-def _has_shrunk(member: BackupMember, earlier: Backup, later: Backup) -> bool:
-    """Whether a new node with under half its data has replaced ``member``, as after the loss of a data directory."""
-    # A new pod has a new id too, and perhaps a new name, but it fetches the same data. Half is a guess.
-    newcomers = _absent_members(later, earlier)
-    successors = [other for other in newcomers if other.name == member.name] or newcomers
-    return bool(successors) and all(other.size < member.size / 2 for other in successors)
-
-
-def _has_only_copy(path: Path, earlier: Backup, later: Backup) -> bool:
-    """Whether the file may have a member that both backups lack, and that has not handed over its data."""
-    oldest = _manifest_of(path)
-    left = set(earlier.left) - set(earlier.skipped)  # in ``later``, such a name may be that of a replacement
-    return oldest is None or any(member.name not in left for member in _absent_members(oldest, earlier, later))
+def _lacking_members(backup: Backup, *others: Backup) -> list[BackupMember]:
+    """Return the members of ``backup`` that none of the ``others`` has, or has only with a new loss of data."""
+    copies = [member for other in others for member in other.members]
+    present = {member.id for member in copies}
+    undamaged = {member.id for member in copies if not member.damaged_records}
+    return [member for member in backup.members if member.id not in (present if member.damaged_records else undamaged)]
 
 
 def _entries(backup: Backup) -> dict[str, int]:

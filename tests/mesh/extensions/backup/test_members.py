@@ -180,7 +180,7 @@ async def test_the_last_file_with_a_member_that_has_left_is_kept(tmp_path: Path,
             assert (await a.backup(file, all=True)).left == ("b",)
             assert previous.read_bytes() == with_b
     (warning,) = [message for message in caplog.messages if str(previous) in message]
-    assert "left: b." in warning
+    assert ": b." in warning
 
 
 async def test_a_command_that_knows_no_partial_backups_gets_none(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from gossamer import create_backup, verify_backup
+from gossamer import BackupError, create_backup, verify_backup
 from gossamer.mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, now
 from tests.mesh.extensions.backup.test_files import node_in
 
@@ -36,9 +36,9 @@ def ids_by_file(folder: Path) -> dict[str, set[str]]:
 def test_no_later_night_destroys_the_only_copy_of_a_lost_disk(tmp_path: Path, seed: int) -> None:
     """Beside the losses, a laptop comes and goes, and a new pod with the same data replaces the last one."""
     rng = Random(seed)
-    shops = {name: member(name, size=1 << 16) for name in ("north", "south", "east")}
+    shops = {name: member(name) for name in ("north", "south", "east")}
     skipped: list[str] = []
-    lost: set[str] = set()
+    seen: set[str] = set()
     for night in range(12):
         event = rng.choice(["nothing", "dies", "is emptied", "is retired"]) if night else "nothing"
         if event == "is retired":
@@ -48,14 +48,20 @@ def test_no_later_night_destroys_the_only_copy_of_a_lost_disk(tmp_path: Path, se
             if event == "dies":
                 skipped.append(shop.name)
             else:
-                shops[shop.name] = member(shop.name, f"{shop.name}-{night}", max(2, shop.size // 3))
-            lost.add(shop.id)
+                shops[shop.name] = member(shop.name, f"{shop.name}-{night}")
         laptop = [member("laptop")] if rng.random() < 0.5 else []
         left = ("pod",) if laptop else ("pod", "laptop")
         back_up(tmp_path, *shops.values(), *laptop, member("pod", f"pod-{night}"), skipped=(*skipped,), left=left)
         files = ids_by_file(tmp_path)
-        assert lost <= set().union(*files.values()), night
-        assert len(files) <= 2 + len(lost)
+        seen |= files["file"]
+        assert seen == set().union(*files.values()), night
+
+
+def test_a_member_that_comes_and_goes_leaves_one_further_file(tmp_path: Path) -> None:
+    for _ in range(4):
+        back_up(tmp_path, member("office"), member("laptop"))
+        back_up(tmp_path, member("office"), left=("laptop",))
+    assert ids_by_file(tmp_path) == {"file": {"office"}, "file.previous": {"office", "laptop"}}
 
 
 def test_a_replacement_that_leaves_does_not_displace_the_lost_member_of_its_name(tmp_path: Path) -> None:
@@ -69,22 +75,70 @@ def test_a_replacement_that_leaves_does_not_displace_the_lost_member_of_its_name
 @pytest.mark.parametrize(
     ("later", "is_kept"),
     [
-        ([member("till", "new", 499)], True),
-        ([member("till", "new", 499), member("shop", size=9000)], True),
-        ([member("renamed", size=499)], True),
-        ([member("till", "new", 500)], False),
-        ([member("renamed", size=900)], False),
+        ([member("till", "new")], True),
+        ([member("till", "new", 9000)], True),
+        ([member("renamed", "till")], False),
+        ([member("till"), member("shop")], False),
         ([member("till", size=100)], False),  # it was compacted after an erasure
-        ([], False),  # it was retired
+        ([], True),  # it was retired
     ],
 )
-def test_only_a_much_smaller_replacement_keeps_the_file(tmp_path: Path, later, is_kept: bool, caplog) -> None:
+def test_the_file_is_kept_exactly_if_a_member_is_absent(tmp_path: Path, later, is_kept: bool, caplog) -> None:
     office = member("office", size=10)
     back_up(tmp_path, office, member("till"))
     for _ in range(2):
         back_up(tmp_path, office, *later)
         assert ids_by_file(tmp_path).get("file.previous") == ({"office", "till"} if is_kept else None)
     assert len(caplog.messages) == is_kept
+
+
+def test_a_partial_file_is_kept_if_the_next_one_lacks_a_member(tmp_path: Path) -> None:
+    for name in ("north", "south"):
+        with pytest.raises(BackupError, match="no complete backup"):
+            back_up(tmp_path, member(name), missing=("the other is offline",))
+    assert ids_by_file(tmp_path) == {"file.partial": {"south"}, "file.partial.previous": {"north"}}
+
+
+@pytest.mark.parametrize("kind", ["text", "zip", "late"])
+def test_a_file_that_is_no_backup_is_refused(tmp_path: Path, kind: str) -> None:
+    file = tmp_path / "file"
+    if kind == "zip":
+        with zipfile.ZipFile(file, "w") as archive:
+            archive.writestr("manifest.json", '{"name": "an extension of a browser"}')
+    elif kind == "text":
+        file.write_text("a thesis")
+    content = file.read_bytes() if file.exists() else b"a thesis"
+    with pytest.raises(BackupError, match=r"not a backup.*another name"), closing(BackupWriter(file)) as writer:
+        file.write_bytes(content)
+        writer.begin(Backup(now(), ()))
+        writer.finish()
+    assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"file": content}
+
+
+def test_other_files_with_the_names_of_further_backups_stay(tmp_path: Path) -> None:
+    others = [tmp_path / "file.previous", tmp_path / "file.partial"]
+    for other in others:
+        other.write_text("a thesis")
+    (tmp_path / "file").touch()  # as `mktemp` leaves it
+    back_up(tmp_path, member("north"))
+    back_up(tmp_path, member("south"))
+    with pytest.raises(BackupError, match=r"file\.partial-2 has"):
+        back_up(tmp_path, member("east"), missing=("south is offline",))
+    for other in others:
+        assert other.read_text() == "a thesis"
+        other.unlink()
+    assert sorted(map(sorted, ids_by_file(tmp_path).values())) == [["east"], ["north"], ["south"]]
+
+
+@pytest.mark.parametrize("kind", ["truncated", "encrypted"])
+def test_a_backup_with_unknown_members_outlasts_later_nights(tmp_path: Path, kind: str) -> None:
+    back_up(tmp_path, member("till"))
+    file = tmp_path / "file"
+    content = file.read_bytes()[:-400] if kind == "truncated" else b"age-encryption.org/v1\n-> X25519"
+    file.write_bytes(content)
+    for night in range(3):
+        back_up(tmp_path, member("till", f"new-{night}"))
+        assert content in [path.read_bytes() for path in tmp_path.iterdir()]
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -1,4 +1,4 @@
-"""Each night a new pod fetches the data, and writes the same backup file. No other file keeps an erased customer."""
+"""Each night a new pod fetches the data, and writes the same backup file. The last file of each pod is kept."""
 
 import asyncio
 import logging
@@ -7,7 +7,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from gossamer import Node
+from gossamer import Node, verify_backup
 
 warnings = []
 handler = logging.Handler(logging.WARNING)
@@ -36,5 +36,6 @@ async def main():
 asyncio.run(main())
 files = [path.name for path in Path("volume").iterdir()]
 warned = sum("backup" in text for text in warnings)
-if files != ["nightly.backup"] or warned:
+pods = {verify_backup(Path("volume", name)).members[0].id for name in files}
+if len(files) != 3 or len(pods) != 3 or not warned:
     sys.exit(f"the volume has {files}, after {warned} warnings")
