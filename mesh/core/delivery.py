@@ -27,6 +27,7 @@ from gossamer.mesh.messaging.calls.stream_sender import StreamSenders
 from gossamer.mesh.messaging.config import MessagingConfig
 from gossamer.mesh.messaging.content.drops import Drops
 from gossamer.mesh.messaging.content.handler_tasks import HandlerTasks
+from gossamer.mesh.messaging.content.received import is_handling_once
 from gossamer.mesh.messaging.content.shares import Shares
 from gossamer.mesh.messaging.content.trace import TraceContexts
 from gossamer.mesh.messaging.durable.dead_letters import DeadLetterQueue
@@ -74,6 +75,8 @@ class Delivery:
         )
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
         self.answers = AnswerStore(env, storage if durable else None, spaces.journal, spaces.batch.add)
+        # Such a handler runs again after a crash, so its writes must not be stored before the record of its success.
+        spaces.journal.is_step_atomic = is_handling_once
         self.begun = asyncio.Event()  # set once the program can use the node
         self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for requests and streams
         self.held_for_messages = Shares(BYTES_MAX, BYTES_LEAST)

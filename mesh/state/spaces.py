@@ -167,6 +167,7 @@ class Spaces:
         self.journal.on_recovered = self._on_recovered
         self.journal.on_capacity = self._on_backlog_drained
         self.journal.on_volume_full = self._on_volume_full
+        self.journal.seal_all = self._seal_all
 
         self._owner = ReplicaOwner(
             before_seal=self.batch.commit,

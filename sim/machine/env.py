@@ -237,8 +237,12 @@ def settle_disk(process: Process, rng: Random, fates: Sequence[Fate]) -> dict[Fa
     """
     counts = dict.fromkeys(Fate, 0)
     disk = process.machine.disk
+    torn: list[object] = []
     for work in list(process.offloaded.values()):
-        disk.fate = fates[rng.randrange(len(fates))]
+        # A blocked loop queues its commits as equal work, and none of those begins after one that the crash has torn.
+        disk.fate = Fate.LOST if work in torn else fates[rng.randrange(len(fates))]
+        if disk.fate is Fate.TORN:
+            torn.append(work)
         before = disk.commits
         if disk.fate is Fate.LOST:
             counts[Fate.LOST] += 1

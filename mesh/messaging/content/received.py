@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Generic, Literal, TypeVar
 
+from gossamer.mesh.base.own_loop import running_task
 from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, WithMetadata
 from gossamer.mesh.trust.principal import Principal
 from gossamer.transport.identity import NodeId
@@ -88,6 +89,14 @@ handling: ContextVar[Message[Any] | Request[Any] | None] = ContextVar("gossamer.
 
 at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", default=None)
 """The task of the running handler. Tasks that the handler creates inherit this value."""
+
+
+def is_handling_once() -> bool:
+    """Whether the caller is the handler of a durable or keyed message or request, whose success will be recorded."""
+    received = handling.get()
+    if received is None or at_work.get() is not running_task():
+        return False
+    return bool(received.key or (isinstance(received, Message) and received.id))
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.state.disk.journal import Journal
-from gossamer.transport.base import FRAME_BYTES_MAX, MILLISECOND, SECOND, Env, Timer
+from gossamer.transport.base import FRAME_BYTES_MAX, MILLISECOND, Env, Timer
 
 BODY_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for header, stream name, signature and the array's own header
 BODY_BYTES_GOOD = 64 << 10  # enough to spread the signature's cost; a larger frame would delay other traffic
-LATE_NS = 5 * SECOND  # changes that wait this long for the event loop cause a warning
 
 
 class FrameBatcher:
@@ -35,8 +33,6 @@ class FrameBatcher:
         # After this pause the writer counts as idle. The loop would round the rest of the wait up to a millisecond.
         self._idle_ns = self._wait_ns - min(self._wait_ns, MILLISECOND) * 3 // 4
         self._timer: Timer | None = None
-        self._timer_due_ns = 0
-        self._has_warned = False
         self._taken_ns = -self._wait_ns  # when the last frame was closed
         self.items: list[bytes] = []
         self.bytes = self.count = self.first = self.hlc = 0
@@ -47,8 +43,7 @@ class FrameBatcher:
         It has ``count`` operations from the sequence number ``first``, and the hybrid logical timestamp ``hlc``.
         """
         size = len(item)
-        if self._timer is not None:
-            self._warn_if_late()
+        self._journal.before_write()
         if self.items and self.bytes + size > BODY_BYTES_MAX:
             self._close()
         if not self.items:
@@ -68,24 +63,12 @@ class FrameBatcher:
 
     def _wake_at(self, due_ns: int) -> None:
         self._timer = self._env.call_at(due_ns, self._on_time)
-        self._timer_due_ns = due_ns
-
-    def _warn_if_late(self) -> None:
-        """Only the loop stores changes, and a long notebook cell without ``await`` keeps it from running."""
-        waited_ns = self._env.mono() - self._timer_due_ns
-        if waited_ns >= LATE_NS and not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "writes have waited %d s for the event loop, and a crash meanwhile would lose them. Await "
-                "space.flush() during long work, or give the node its own thread: `with Node(…)`, without `async`",
-                waited_ns // SECOND,
-            )
 
     def _on_time(self) -> None:
         self._timer = None
+        self._journal.on_loop_turn()
         if not self.items:
             return
-        self._warn_if_late()
         due = self._taken_ns + self._behind_ns if self._journal.is_behind else self._due_ns()
         if due > self._env.mono():
             self._wake_at(due)
