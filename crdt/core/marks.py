@@ -17,12 +17,18 @@ from gossamer.crdt.core.value import Value, canonical
 
 TABLE_MARKS = "$gossamer/"  # followed by the key of the table; below it: a section, then the id of a record
 RECORDS = "records"  # the section that lists the records that exist
+OPTIONS = "options"  # the section that describes the table itself, by the name of an option in place of an id
 DEFAULT_MARKS = "$gossamer.defaults"  # below it: the first two keys of a default's path
 
 
 def is_reserved(key: str) -> bool:
     """Whether this top-level key holds marks."""
     return key == DEFAULT_MARKS or key.startswith(TABLE_MARKS)
+
+
+def trash_option(key: str) -> tuple[str, str, str]:
+    """The path of the register that exists if the table ``key`` has a trash."""
+    return (TABLE_MARKS + key, OPTIONS, "trash")
 
 
 def subject_of(path: Sequence[Any]) -> tuple[Any, ...]:

@@ -14,7 +14,7 @@ from typing import Any
 from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.causal import Store
 from gossamer.crdt.core.event import EAGER_ELEMENTS_MAX, Event
-from gossamer.crdt.core.marks import DEFAULT_MARKS, is_reserved, subject_of
+from gossamer.crdt.core.marks import DEFAULT_MARKS, OPTIONS, is_reserved, subject_of
 from gossamer.crdt.core.path import Path, Route, Step, as_keys, is_deep, resolved
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.change import Change
@@ -97,7 +97,7 @@ def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[Touch]:
                 path: Any = op.path
                 key = path if path.__class__ is str else path[0]
                 if is_reserved(key):
-                    if key != DEFAULT_MARKS:  # a mark alone can change a record
+                    if key != DEFAULT_MARKS and path[1:2] != (OPTIONS,):  # a mark alone can change a record
                         yield subject_of(as_keys(path)), change.actor, change.seq
                     continue
                 if path.__class__ is tuple and is_deep(path):

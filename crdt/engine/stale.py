@@ -23,12 +23,11 @@ class DerivedIndex(Protocol):
 class Stale:
     """The state that is derived from a document, and that its changes make out of date."""
 
-    __slots__ = ("defaults", "indexes", "trash_tables", "warned_tables")
+    __slots__ = ("defaults", "indexes", "warned_tables")
 
     def __init__(self) -> None:
         self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # table indexes, by key and model
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
-        self.trash_tables: dict[str, bool] = {}  # those opened with the trash, and whether a final delete was logged
         self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -38,7 +37,6 @@ class Stale:
     def follow(self, former: Stale, doc: Any, former_doc: Any) -> None:
         """Take over the indexes of ``former_doc``, which ``doc``, the owner of this object, has replaced."""
         self.indexes = former.indexes
-        self.trash_tables = former.trash_tables
         self.warned_tables = former.warned_tables
         for index in self.all_indexes():
             index.follow(doc, former_doc)

@@ -13,7 +13,7 @@ from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.export.content import NIL, Content, content_of, fingerprint
 from gossamer.crdt.export.writes import delete_key, finish, write_key
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, Kind, StoredRecord
-from gossamer.crdt.tables.trash import deletion_of, undelete_record
+from gossamer.crdt.tables.trash import deletion_of, has_trash, trash_records, undelete_record
 from gossamer.crdt.tables.writing import created_part, remove_remnants
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.objects import Map
@@ -92,7 +92,7 @@ def write_record(doc: DocumentWriter, key: str, id: str, wanted: ExportedRecord)
     is_wanted = not wanted.is_absent and wanted.marks != DELETED
     if is_wanted:
         undelete_record(doc, key, id)
-    elif deletion_of(doc, key, id) is not None:
+    elif deletion_of(doc, key, id) is not None or (has_trash(doc, key) and trash_records(doc, key, [id])):
         return False
     current = read_record(doc, key, id)
     if wanted.is_absent:

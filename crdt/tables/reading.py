@@ -12,6 +12,7 @@ registers in a hidden map:
   They count again once the record is shown.
 - ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
   record whose creation ``expire`` has removed is absent if it has only fields from a concurrent ``fill``.
+- ``options/trash`` exists once the table was opened with a trash. Deletes then keep the fields by default.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.

@@ -232,6 +232,11 @@ class OpenSpaces:
     def awaits_repair(self, replica: Replica) -> bool:
         return self._holders.awaits_repair(replica)
 
+    def awaits_fetch(self, replica: Replica) -> bool:
+        """Whether this is a space with ``replicas`` that has not been fetched since it was opened."""
+        holding = self._holdings.get(replica.name)
+        return holding is not None and not holding.is_ready
+
     def has_only_part(self, replica: Replica) -> bool:
         return self._holders.has_only_part(replica.name)
 

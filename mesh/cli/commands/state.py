@@ -116,7 +116,10 @@ def edit(key: str, **options: Unpack[WriteOptions]) -> None:
 @click.argument("key", shell_complete=complete_key)
 @write_options
 def delete(key: str, **options: Unpack[WriteOptions]) -> None:
-    """Delete KEY and everything below it."""
+    """Delete KEY and everything below it.
+
+    The records of a table with a trash are moved there.
+    """
     _write("delete", key, options)
     _report(key, options)
 

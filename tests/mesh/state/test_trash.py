@@ -116,7 +116,7 @@ def test_a_blocking_client_and_its_node_share_the_trash():
         products.delete("a")
         change = products.revert(RecordChange(id="b", old=None, new=TEA, member=None, local=True))
         with client.batch() as batch:
-            batch.delete(client.table("products", Product), "d")
+            batch.delete(client.table("products", Product, trash=False), "d")
             batch.delete(products, "c")
         assert list(products.deleted()) == ["a", "b", "c"]
         assert products.deleted() == own.deleted()
@@ -159,18 +159,76 @@ def test_a_restore_and_an_import_warn_of_records_that_were_not_in_the_trash(tras
     asyncio.run(restore_twice())
 
 
-@pytest.mark.parametrize("way", ["pop", "clear", "client"])
-@pytest.mark.parametrize(("first", "second", "warnings"), [(True, {}, 1), (False, {}, 0), (True, {"trash": False}, 0)])
-def test_a_handle_that_omits_the_trash_of_another_warns_once(way, first, second, warnings, caplog):
-    with Node("desk", listen="127.0.0.1:0", discovery=False) as node, Client(node.addresses) as client:
-        products = node.table("products", Product, trash=first)
-        for id in "ab":
-            products[id] = TEA
-            if way == "pop":
-                node.table("products", Product, **second).pop(id)
-            elif way == "clear":
-                node.table("products", Product, **second).clear()
-            else:
-                client.table("products", Product, **second).delete(id)
-        assert not products and not products.deleted()
-    assert caplog.text.count("'products' is final") == warnings
+@pytest.mark.parametrize("opener", ["node", "client"])
+@pytest.mark.parametrize(
+    ("first", "second", "is_kept"), [(True, None, True), (False, None, False), (True, False, False)]
+)
+def test_a_handle_that_omits_the_option_obeys_the_table(opener, first, second, is_kept, tmp_path, caplog):
+    options = {"data": tmp_path, "listen": "127.0.0.1:0", "discovery": False}
+    with Node("desk", **options) as node, Client(node.addresses) as client:
+        node.table("products", Product).update(dict.fromkeys("abcde", TEA))
+        assert (node if opener == "node" else client).table("products", Product, trash=first).count() == 5
+    with Node("desk", **options) as node, Client(node.addresses) as client:
+        own = node.table("products", Product, trash=second)
+        remote = client.table("products", Product, trash=second)
+        own.pop("a")
+        remote.delete("b")
+        with client.batch() as batch:
+            batch.delete(remote, "c")
+        own.revert(RecordChange(id="d", old=None, new=TEA, member=None, local=True))
+        own.clear()
+        assert not own
+        assert list(own.deleted()) == (list("abcde") if is_kept else [])
+    assert "final" not in caplog.text
+
+
+@pytest.mark.parametrize("way", ["clear", "delete", "restore"])
+def test_another_member_obeys_the_option(way):
+    with World(seed=1) as world:
+        office, tablet = world.spawn(2)
+        space = tablet.node.space()
+        world.run_until(converged, within=60.0)
+        empty = space.export()
+        events = space.watch()
+        issues_of(office)
+        world.run_until(converged, within=60.0)
+        assert events.take_all() == [] and space.value == {} and space.export() == empty
+        issues = space.table("issues", Issue)
+        issues["a"] = issue()
+        if way == "clear":
+            issues.clear()
+        elif way == "delete":
+            space.delete("issues")
+        else:
+            space.restore(empty)
+        world.run_until(converged, within=60.0)
+        assert not issues_of(office)
+        issues_of(office).undelete("a")
+        assert dict(issues_of(office)) == {"a": issue()}
+
+
+def test_the_option_is_stored_once_and_again_after_a_rollback():
+    with World(seed=1) as world:
+        (office,) = world.spawn(1)
+        space = office.node.space()
+        with pytest.raises(ZeroDivisionError), space.transaction():
+            issues = issues_of(office)
+            raise ZeroDivisionError
+        issues["a"] = issue()
+        clock = space.clock
+        issues_of(office)
+        assert space.clock == clock
+        del space.table("issues", Issue)["a"]
+        assert list(issues.deleted()) == ["a"]
+
+
+def test_a_visitor_of_a_space_stores_the_option_only_if_that_lacks_it():
+    with World(seed=1) as world:
+        hosts = world.spawn(3)
+        world.run_until(converged, within=60.0)
+        for host in hosts:
+            space = host.node.space("user", replicas=1)
+            space.table("issues", Issue, trash=True)
+            world.run(space.ready())
+            assert sum(space.clock.values()) == 1
+            world.run(space.close())
