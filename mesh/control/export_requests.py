@@ -162,7 +162,7 @@ class _Import:
             steps = restore.steps()
             is_done = False
             while not is_done:
-                with space._doc.bulk():
+                with space._client_write(), space._doc.bulk():
                     is_done = _take_turn(steps, self._context.clock)
                 await asyncio.sleep(0)  # there is nothing to flush if these records were unchanged
                 await space.flush()

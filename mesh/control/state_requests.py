@@ -156,7 +156,8 @@ class Write(ControlRequest, frozen=True, kw_only=True):
     async def answer(self, node: CoreNode) -> Any:
         node._protect(self.space)
         async with node._borrow(self.space) as space:
-            answer = self.change(space)
+            with space._client_write():
+                answer = self.change(space)
             await space.flush()
             await confirm_write(space, self.confirm, self.timeout)
             return answer

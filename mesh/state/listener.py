@@ -68,7 +68,8 @@ class Listener:
     async def _run(self) -> None:
         try:
             async for event in self._watch:
-                if (change := self._compare(event)) is not None:
+                change = self._compare(event, await self._committed_value())
+                if change is not None and not self._watch._is_ended:
                     await self._call(change)
                 await asyncio.sleep(0)  # a callback that writes to its own path must not hold the loop
         except AccessDenied as denial:
@@ -78,9 +79,18 @@ class Listener:
         finally:
             await self._watch.aclose()
 
-    def _compare(self, event: Event) -> ValueChange | None:
+    async def _committed_value(self) -> Any:
+        """Return the value at the path, once the writes of clients that it may show are on disk."""
+        gate = self._replica.writer.gate
+        while True:
+            undo_count = gate.undo_count
+            value = self._replica.doc.value_at(self._path, _ABSENT)
+            await gate.wait()
+            if gate.undo_count == undo_count:
+                return value
+
+    def _compare(self, event: Event, new: Any) -> ValueChange | None:
         old = self._value
-        new = self._replica.doc.value_at(self._path, _ABSENT)
         self._value = new
         if old == new and repr(old) == repr(new):  # 1, 1.0 and True are three values
             return None

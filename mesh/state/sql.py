@@ -51,6 +51,7 @@ class LiveQuery(Reader[T], Generic[T]):
         self._statements = replica.indexes.statements
         super().__init__(self._statements.live)
         self._env = replica.services.env
+        self._gate = replica.writer.gate
         self._request = request
         self._convert = convert
         self._tables: Sequence[str] = ()  # the keys of those that the statement reads
@@ -94,15 +95,20 @@ class LiveQuery(Reader[T], Generic[T]):
                 return item
 
     async def _run(self) -> SqlResult | None:
-        """Return the present result, or None if the iterator has ended meanwhile."""
+        """Return the present result, or None if the iterator has ended meanwhile, or must run again."""
         models = self._request.models()
+        undo_count = self._gate.undo_count
         try:
             outcome = await self._statements.run_live(self._request, self._on_snapshot, is_repeat=self._is_repeat)
+            await self._gate.wait()
         except (Closed, SpaceDropped):
             self.end()
             return None
         self._is_repeat = True
         self._rests_until_ns = outcome.rests_until_ns
+        if self._gate.undo_count != undo_count:
+            self._is_due = True
+            return None
         latest = self._request.models()
         if any(latest.get(key) != models[key] for key in self._tables):
             self._is_due = True  # a table got another model while the run waited for its snapshot

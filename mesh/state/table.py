@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import marshal
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
@@ -101,6 +101,10 @@ class _PackedChange(NamedTuple):
     new: bytes | None
     origin: str
 
+    def after(self, earlier: _PackedChange) -> _PackedChange:
+        """Return one change with the effect of both."""
+        return self._replace(old=earlier.old, origin=self.origin if self.origin == earlier.origin else "")
+
 
 class _TableView(Reader[None]):
     """Turns the events of a space into the changes of one table, for all its ``watches``.
@@ -178,8 +182,13 @@ class _TableView(Reader[None]):
         old = self._reported.pop(id, new)
         if self._formers:
             self._reported[id] = new
+        change = _PackedChange(id, old, new, origin)
+        gate = self._replica.writer.gate
         for watch in self.watches:
-            watch._receive(_PackedChange(id, old, new, origin), skipped)
+            if gate.pending:
+                gate.hold(watch, (change, skipped))
+            else:
+                watch._receive(change, skipped)
 
     def _read(self, doc: crdt.Document, id: str) -> bytes | None:
         plain = plain_record(doc, self.key, id)
@@ -238,6 +247,16 @@ class PlainWatch(Reader[T]):
         if not self._view.watches:
             await self._view.aclose()
 
+    def _release(self, items: list[tuple[_PackedChange, int]], undone: Collection[str]) -> None:
+        if undone:
+            # An undone change and its reversal cancel out.
+            merged: dict[str, _PackedChange] = {}
+            for change, _ in items:
+                merged[change.id] = change.after(merged[change.id]) if change.id in merged else change
+            items = [(change, 0) for change in merged.values()]
+        for change, skipped in items:
+            self._receive(change, skipped)
+
     def _receive(self, change: _PackedChange, skipped: int) -> None:
         if self._is_ended:
             return
@@ -245,8 +264,7 @@ class PlainWatch(Reader[T]):
         if change.old == change.new:
             return
         if len(self._unread) >= self._replica.services.config.watch_events_max and change.id in self._latest:
-            earlier = self._unread.pop(self._latest.pop(change.id))
-            change = change._replace(old=earlier.old, origin=change.origin if change.origin == earlier.origin else "")
+            change = change.after(self._unread.pop(self._latest.pop(change.id)))
             self.coalesced += 1
         if change.old != change.new:
             number = next(self._numbers)

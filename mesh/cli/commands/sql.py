@@ -73,7 +73,7 @@ def sql(
             _query_stopped(absent, data, mesh, request, printer)
             return
         with connection as client:
-            answer = SqlAnswer()
+            answer = SqlAnswer(seen=["", ""] if watch else None)  # an empty one begins a live query
             while watch or answer.seen is None:
                 for item in client.stream("sql", **request, seen=answer.seen):
                     answer.take(item)

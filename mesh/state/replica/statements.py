@@ -158,12 +158,13 @@ class Statements:
     async def run_live(self, request: Request, on_snapshot: OnSnapshot, *, is_repeat: bool) -> LiveResult:
         """Run a live query. ``on_snapshot`` gets the keys of its tables, at a moment that the result shows.
 
-        A first run is never shared, since a client's ``sql`` is one too.
+        A first run is never shared, so that it need not wait for the pause of another query.
         """
         checked, tables = await self._check(request)
         # By ``repr``, since 1 and 1.0 are equal but give different results. The hash keeps no large parameter alive.
         digest = hashlib.sha256(repr((request.text, request.parameters)).encode()).digest()
-        identity = (digest, frozenset(tables.items()))
+        # A run from before an undo may show a client's write that has failed.
+        identity = (digest, frozenset(tables.items()), self._writer.gate.undo_count)
         run = partial(self._select, checked, tables, request.parameters, is_repeat=is_repeat)
         if is_repeat:
             return await self._live_runs.run_shared(identity, run, on_snapshot)

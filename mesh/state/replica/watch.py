@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from gossamer.crdt import Document
 from gossamer.crdt.engine.events import Event
@@ -58,6 +58,10 @@ class Watch(Reader[Event]):
                 self._coalesce()
         if self._events:
             self._filled.set()
+
+    def _release(self, items: list[list[Event]], undone: Collection[str]) -> None:
+        if not self._is_ended:
+            self.feed([event for events in items for event in events if event.origin not in undone])
 
     def _follow(self, former: Document) -> Iterator[None]:
         """Do nothing, since a plain watch receives the differences as events."""

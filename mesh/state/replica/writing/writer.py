@@ -37,6 +37,7 @@ from gossamer.mesh.state.replica.model.actions import Actions
 from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.model.owner import ReplicaOwner
 from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.writing.commit_gate import CommitGate
 from gossamer.mesh.state.replica.writing.signer import FrameBatcher
 from gossamer.mesh.state.replica.writing.undone import UndoneWrites
 from gossamer.mesh.trust.statements import is_own_space
@@ -73,6 +74,7 @@ class LogWriter:
         "_state",
         "_unflushed_bytes",
         "aborted",
+        "gate",
         "is_closed",
         "is_stopping",
         "is_suspended",
@@ -96,6 +98,7 @@ class LogWriter:
         self._unflushed_bytes = 0
         self._has_only_deletes = False  # among the writes that are not on disk yet
         self.undone = UndoneWrites(state.title)
+        self.gate = CommitGate(state)
         self.is_closed = False
         self.is_stopping = False  # the node hands the space over
         self.is_suspended = False  # the program has closed the space, which this node still holds
@@ -115,6 +118,8 @@ class LogWriter:
     def add(self, change: Change) -> None:
         """Queue a local change for signing. The document has applied it already."""
         self._batcher.add(change.item(), change.seq, change.count, change.hlc)
+        if self.gate.is_client_writing:
+            self.gate.add(change.last)
 
     def keep_name(self) -> None:
         """Store the id of the own log even before its first frame, so that a restart keeps it.
@@ -291,6 +296,7 @@ class LogWriter:
         self._services.feed(Held(log.slot, frame.first, log.saved, None, len(frame.raw)))
         log.unsaved.pop(frame.first, None)
         self._owner.on_durable(log.slot.stream, [log.slot.origin])
+        self.gate.review()
         if log is self.own:
             self.end_flushes()
 
@@ -340,6 +346,7 @@ class LogWriter:
 
     def _stop(self) -> None:
         self.is_closed = True
+        self.gate.close()
         if self._bundling is not None:
             self._bundling.cancel()
 
