@@ -146,7 +146,7 @@ def test_each_delete_hides_the_record_until_it_is_reverted(replicas, delete):
     assert not desk.deleted()
 
 
-@pytest.mark.parametrize("how", ["plain handle", "expire", "restore", "empty_trash"])
+@pytest.mark.parametrize("how", ["trash=False", "expire", "emptied restore", "empty_trash"])
 @pytest.mark.parametrize("undeletes", [False, True])
 def test_a_concurrent_delete_for_good_wins(replicas, how, undeletes):
     office, desk, _ = replicas.tables
@@ -154,12 +154,13 @@ def test_a_concurrent_delete_for_good_wins(replicas, how, undeletes):
     if undeletes:
         desk.undelete("1")
     match how:
-        case "plain handle":
-            del replicas.docs[0].table("issues", Issue)["1"]
+        case "trash=False":
+            del replicas.docs[0].table("issues", Issue, trash=False)["1"]
         case "expire":
             office.expire(before="2")
-        case "restore":
+        case "emptied restore":
             replicas.docs[0].restore(Document("empty").export())
+            assert office.empty_trash() == 1
         case "empty_trash":
             del office["1"]
             assert office.empty_trash() == 1

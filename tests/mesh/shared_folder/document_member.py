@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import msgspec
 
+from gossamer.crdt.tables.trash import enable_trash
 from gossamer.mesh.base.error_values import EXPECTED, from_value, to_value
 from gossamer.mesh.control import requests
 from gossamer.mesh.control.client.background import Background
@@ -72,6 +73,12 @@ class DocumentMember:
 
     def _remember_model(self, key, model, index):
         pass
+
+    def _client_write(self):
+        return nullcontext()
+
+    def _enable_trash(self, key):
+        enable_trash(self._doc, key)
 
     def _received(self, request):
         target = msgspec.structs.replace(request.table, after=None)

@@ -182,6 +182,14 @@ def test_a_handle_that_omits_the_option_obeys_the_table(opener, first, second, i
     assert "final" not in caplog.text
 
 
+def test_a_client_obeys_its_own_handle_that_has_sent_no_request():
+    with Node("desk", listen="127.0.0.1:0", discovery=False) as node, Client(node.addresses) as client:
+        node.table("products", Product)["a"] = TEA
+        products = client.table("products", Product, trash=True)
+        client.table("products", Product).clear()
+        assert list(products.deleted()) == ["a"]
+
+
 @pytest.mark.parametrize("way", ["clear", "delete", "restore"])
 def test_another_member_obeys_the_option(way):
     with World(seed=1) as world:
