@@ -14,7 +14,6 @@ from gossamer.crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedR
 from gossamer.crdt.tables.reading import ids_in
 from gossamer.crdt.types.map import MapStore
 
-MAIN = "main"  # the space of an export that names none
 KEPT_IDS_MAX = 16_384  # ids kept across all maps, about 1 MiB; further ones are walked again each time
 UNKNOWN = 255  # in place of a code: the marks have to be read
 

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Annotated, Any
 
 import msgspec
 
+from gossamer.crdt.core.decoding import decode_text
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import TABLE_MARKS, is_reserved
 from gossamer.crdt.core.value import check_key
 from gossamer.crdt.defaults.marks import Keys
-from gossamer.crdt.export.capture import MAIN
 from gossamer.crdt.export.content import Content, Place, conflicts_in, pack_content, unpack_content
 from gossamer.crdt.export.encoder import FORMAT, VERSION
 from gossamer.crdt.export.entries import MemorySpool, SortedRuns, Spool, SpooledEntries, paired
@@ -37,7 +38,6 @@ class Export:
     tables: dict[str, SpooledEntries[Marks]] = field(default_factory=dict)
     conflicts: dict[str, list[Place]] = field(default_factory=dict)  # see ``conflicts_in``
     defaults: list[Keys] = field(default_factory=list)
-    space: str = MAIN
 
     def records(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """The entries of a table or a plain map, in the order of their ids."""
@@ -53,7 +53,7 @@ class _Fields(msgspec.Struct, forbid_unknown_fields=True):
     format: str
     version: Annotated[int, msgspec.Meta(ge=1)]
     values: Any
-    space: Annotated[str, msgspec.Meta(min_length=1)] = MAIN
+    space: Annotated[str, msgspec.Meta(min_length=1)] | None = None
     tables: dict[str, Any] = {}
     defaults: list[Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]] = []
 
@@ -65,6 +65,17 @@ def decode(text: str | bytes) -> Export:
     decoder = Decoder(text, MemorySpool())
     finish(decoder.steps())
     return decoder.export
+
+
+def space_named_in(beginning: bytes) -> str | None:
+    """The name of the space, if the ``beginning`` of an export has one. It checks nothing else."""
+    with suppress(InvalidValue, RecursionError):
+        json = Scanner(decode_text(beginning, errors="replace"))  # it may end inside a character
+        for key in json.members():
+            value = json.value()
+            if key == "space" and type(value) is str and value:
+                return value
+    return None
 
 
 class Decoder:
@@ -132,7 +143,6 @@ class Decoder:
             cause = f"the export has version {version!r:.40}, and this gossamer reads {VERSION}"
             raise InvalidValue(f"{cause}: upgrade gossamer")
         checked = convert(fields, _Fields)
-        self.export.space = checked.space
         self.export.defaults = checked.defaults
         for key in (*sorted(self.export.keys), *self.export.tables):
             if is_reserved(key):

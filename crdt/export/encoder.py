@@ -18,7 +18,7 @@ import msgspec
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value, unpack
 from gossamer.crdt.engine.json_values import escape_controls
-from gossamer.crdt.export.capture import MAIN, Capture
+from gossamer.crdt.export.capture import Capture
 from gossamer.crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
 from gossamer.crdt.export.records import Marks
 from gossamer.crdt.tables.reading import SHAPES_CACHED
@@ -31,10 +31,10 @@ PART_LENGTH = 64 << 10  # characters: some milliseconds of work
 _to_json = json.JSONEncoder(ensure_ascii=False).encode
 
 
-def encode(capture: Capture, space: str = MAIN) -> Iterator[str]:
+def encode(capture: Capture, space: str | None = None) -> Iterator[str]:
     """The text of an export, in parts. Raises ``InvalidValue`` when it reaches a custom type.
 
-    Only the commands name the ``space``, so that equal spaces have equal results of ``export()``.
+    The name of the ``space`` precedes the values, where ``space_named_in`` finds it. A bare document has none.
     """
     pieces: list[str] = []
     length = 0
@@ -53,10 +53,10 @@ def has_tag(keys: Iterable[str]) -> bool:
     return any(key.startswith("$") for key in keys)
 
 
-def _fields(capture: Capture, space: str) -> Iterator[tuple[str, Iterable[str]]]:
+def _fields(capture: Capture, space: str | None) -> Iterator[tuple[str, Iterable[str]]]:
     yield "format", [_to_json(FORMAT)]
     yield "version", [_to_json(VERSION)]
-    if space != MAIN:
+    if space is not None:
         yield "space", [_to_json(space)]
     keys = [key for key in capture.keys if capture.has_value(key)]
     values = ((key, _top_level(capture, key)) for key in keys)

@@ -90,7 +90,7 @@ class ImportFile(ControlExchange, frozen=True, tag="import-file"):
 
     delays_stop = True
 
-    space: Name | None = None  # by default that of the export
+    space: Name
     dry_run: bool = False
     confirm: Level | OnDisks | None = None
     timeout: Seconds = 10.0
@@ -121,7 +121,7 @@ class _Import:
         self._node = node
         self._context = Process.of(node).context
         self._export = Export()
-        self._name = ""  # the name of the space
+        self._name = request.space
         self._size = 0  # the size of the file
 
     async def check(self, parts: AsyncIterator[bytes]) -> Answers:
@@ -131,7 +131,6 @@ class _Import:
             yield report
         self._export = decoder.export
         self._size = decoder.total
-        self._name = self._request.space or self._export.space
         self._node._protect(self._name)
         context.rights.require(space_need(self._name, "write"), context.id)
 

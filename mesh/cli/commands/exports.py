@@ -7,8 +7,9 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 import click
 from click.core import ParameterSource
@@ -101,21 +102,29 @@ def import_(file: Path, dry_run: bool, **done: Unpack[WriteOptions]) -> None:
     """Make a space equal to the export in FILE, on all members.
 
     Keys, nested entries and records that FILE lacks are named first, and then deleted. A damaged file changes nothing.
-    FILE may be - for standard input. Without --space, it is the space that FILE names, or else main.
+    FILE may be - for standard input. The space is the one that FILE names, unless you give --space.
+    A file that names none needs --space.
 
     The JSON has the keys space, added, changed, deleted, losses, conflicts, durable and confirmed.
     """
+    from gossamer.mesh.control.session import PART_BYTES
+
+    name = "standard input" if str(file) == "-" else str(file)
     fields = {"space": done["space"], "dry_run": dry_run, "confirm": confirmation_of(done), "timeout": done["timeout"]}
-    if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
-        del fields["space"]
     size = 0 if str(file) == "-" else file.stat().st_size  # the size of a pipe is unknown
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
+        beginning = source.read(PART_BYTES)
+        is_whole = len(beginning) < PART_BYTES
+        if not is_whole:  # a smaller file is checked at once, and the error names the place
+            _require_object(beginning)
+        if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
+            fields["space"] = _named_space(name, beginning, is_whole=is_whole)
+        parts = chain([beginning], iter(partial(source.read, PART_BYTES), b""))
         try:
-            losses, restored = _import(client, source, size, fields)
+            losses, restored = _import(client, parts, size, fields)
         except Refused as refused:
             if refused.kind != "InvalidValue":
                 raise
-            name = "standard input" if str(file) == "-" else file
             raise Misused(f"{name}: {refused.text}", "nothing was changed") from None
     confirmed = None if dry_run else level_of(done)
     report = {**restored, "losses": losses, "durable": not dry_run, "confirmed": confirmed}
@@ -125,12 +134,29 @@ def import_(file: Path, dry_run: bool, **done: Unpack[WriteOptions]) -> None:
         complain(f"{'/'.join(map(str, path))} has concurrent values in the export", "a node can write only the first")
 
 
-def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -> tuple[list[str], dict[str, Any]]:
+def _named_space(name: str, beginning: bytes, *, is_whole: bool) -> str:
+    """The space that the file ``name`` is an export of. There is no default, since an import deletes what it lacks."""
+    from gossamer.crdt import InvalidValue
+    from gossamer.crdt.export.decoder import decode, space_named_in
+
+    if space := space_named_in(beginning):
+        return space
+    if is_whole:
+        try:
+            decode(beginning)  # --space would not help a file that is no export
+        except InvalidValue as wrong:
+            raise Misused(f"{name}: {wrong}", "nothing was changed") from None
+    raise Misused(
+        f"{name} names no space at its beginning; nothing was changed",
+        "give the space that it should replace, such as --space main",
+    )
+
+
+def _import(client: Any, parts: Iterable[bytes], size: int, fields: dict[str, Any]) -> tuple[list[str], dict[str, Any]]:
     """Upload the export. Return what it deletes, and what it has restored."""
     outcome: dict[str, Any] = {}
     with closing(ProgressLine()) as in_bytes, closing(ProgressLine(unit="entries")) as in_entries:
-        parts = _parts(source, size, in_bytes)
-        for answer in client.exchange("import-file", parts, **fields):
+        for answer in client.exchange("import-file", _with_progress(parts, size, in_bytes), **fields):
             if answer.get("stage") == "checking":
                 in_bytes(answer["stage"], answer["done"], answer["total"])
                 continue
@@ -146,13 +172,9 @@ def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -
     return outcome["losses"], outcome["restored"]
 
 
-def _parts(source: IO[bytes], size: int, progress: ProgressLine) -> Iterator[bytes]:
-    from gossamer.mesh.control.session import PART_BYTES
-
+def _with_progress(parts: Iterable[bytes], size: int, progress: ProgressLine) -> Iterator[bytes]:
     sent = 0
-    for part in iter(partial(source.read, PART_BYTES), b""):
-        if not sent and len(part) == PART_BYTES:  # the node checks a smaller file at once, and names the place
-            _require_object(part)
+    for part in parts:
         yield part
         sent += len(part)
         progress("sending", min(sent, size), size)

@@ -37,7 +37,11 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("data").mkdir()
     shop = Document("shop")
     shop.counter("sold").increment(3)
-    save(shop.export())
+    save(export_of_main(shop))
+
+
+def export_of_main(doc: Document) -> str:
+    return doc.export().replace('"version": 1,', '"version": 1,\n  "space": "main",', 1)
 
 
 def save(text: str) -> None:
@@ -50,7 +54,8 @@ def files() -> dict[Path, bytes]:
 
 def large_export() -> str:
     """More than the backlog, and than the window of a channel."""
-    return Document.from_value({"rows": {str(row): "é" + "x" * 5000 for row in range(600)}}, actor="a").export()
+    rows = {str(row): "é" + "x" * 5000 for row in range(600)}
+    return export_of_main(Document.from_value({"rows": rows}, actor="a"))
 
 
 @asynccontextmanager
@@ -189,12 +194,44 @@ async def test_an_export_returns_to_its_own_space(capsys: Capture) -> None:
         assert await gossamer("import", "shop.json") == await gossamer("import", "shop.json", "--space", "copy") == 0
         assert capsys.readouterr().out == "space: shop\nadded: sold\nadded: sold\n"
         assert node.space().value == {"region": "eu"}
-        assert node.space("shop").export() == node.space("copy").export()
+        assert node.space("shop").export() == node.space("copy").export().replace('"copy"', '"shop"')
         save(text.replace('"shop"', '"gossamer.decisions"'))
         assert await gossamer("import", "shop.json") == 1
         assert "belongs to the mesh" in capsys.readouterr().err
     assert await gossamer("export", "--space", "shop") == 0
     assert capsys.readouterr().out == text
+
+
+async def test_an_export_from_python_returns_to_its_own_space() -> None:
+    async with serving() as node:
+        node.register("region").set("eu")
+        prices = node.space("prices")
+        prices.register("tea").set(220)
+        save(prices.export())
+        prices.delete("tea")
+        assert await gossamer("import", "shop.json") == 0
+        assert node.space().value == {"region": "eu"}
+        assert prices.value == {"tea": 220}
+
+
+@pytest.mark.parametrize("size", [1, 200_000], ids=["small", "large"])
+async def test_an_export_without_a_name_needs_the_space(size: int, capsys: Capture) -> None:
+    value = {"notes": {"space": "x" * size}}
+    save(Document.from_value(value, actor="a").export())
+    async with serving() as node:
+        node.register("region").set("eu")
+        assert await gossamer("import", "shop.json") == 2
+        assert "--space main" in capsys.readouterr().err
+        assert node.space().value == {"region": "eu"}
+        assert await gossamer("import", "shop.json", "--space", "main") == 0
+        assert node.space().value == value
+
+
+async def test_a_file_that_is_no_export_is_not_blamed_on_its_space(capsys: Capture) -> None:
+    save('{"sold": 3}')
+    async with serving():
+        assert await gossamer("import", "shop.json") == 2
+    assert "not an export" in capsys.readouterr().err
 
 
 async def test_reading_a_misspelt_space_does_not_create_it() -> None:
@@ -236,7 +273,7 @@ async def test_an_import_names_the_nested_entries_that_it_deletes(capsys: Captur
 async def test_a_terminal_gets_the_progress_of_each_stage(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it reports after each step
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    save(text := Document.from_value({"rows": {"a": 1, "b": 2}}, actor="a").export())
+    save(text := export_of_main(Document.from_value({"rows": {"a": 1, "b": 2}}, actor="a")))
     async with serving():
         assert await gossamer("import", "shop.json") == await gossamer("import", "shop.json", "--dry-run") == 0
         shown = capsys.readouterr().err
