@@ -101,7 +101,7 @@ def _text_reader(text: FileText, file_name: str) -> Callable[[ExpectedNames, lis
 
 
 class ImportedTable:
-    """A file being imported. ``unit`` is its word for a row. ``absent_fields`` has the keys without a column."""
+    """A file being imported. ``unit`` is its word for a row."""
 
     def __init__(self, sheet: Sheet, header: SheetHeader, reader: RecordReader, notices: list[str]) -> None:
         self._sheet = sheet
@@ -109,7 +109,6 @@ class ImportedTable:
         self._reader = reader
         self._notices = notices
         self.unit = sheet.unit
-        self.absent_fields = [column.key for column in header.absent]
         self.count = 0  # the number of records read so far
         self._survey()
 

@@ -108,13 +108,14 @@ class RecordReader:
         # An empty cell states the default, whereas a key that a JSON object lacks states nothing.
         stated = {row: [*fields] if self._sheet.is_json else self._keys for row, fields in given.items()}
         merged = {
-            row: {key: value for key, value in before.get(row, {}).items() if key not in stated[row]} | fields
-            for row, fields in given.items()
+            row: {key: value for key, value in old.items() if key not in stated[row]} | given[row]
+            for row, old in before.items()
         }
-        plains = self._checked(merged, given)
-        to_write = {}
-        for row, plain in plains.items():
-            old: Fields = before.get(row) or plain
+        plains = self._checked(given | merged, given)
+        to_write = dict(stated)  # also for a new record, which another writer may create meanwhile
+        for row in plains.keys() & before.keys():
+            plain = plains[row]
+            old: Fields = before[row]
             # The model's own code may derive further fields, such as a total from a price.
             to_write[row] = [key for key, value in plain.items() if key in stated[row] or value != old.get(key, value)]
         return plains, to_write

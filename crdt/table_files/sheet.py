@@ -168,7 +168,7 @@ class SheetHeader:
         return f"remove it, or rename it to one of: {_listed([*keys.values()])}"
 
     def _check_required(self) -> None:
-        remedy = "add it, give the field a default, or change existing records with --update"
+        remedy = "add it, or give the field a default"
         for column in self.absent:
             if column.is_required:
                 text = f"there is no column for the field {quoted(column.key)}"

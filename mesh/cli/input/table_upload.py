@@ -25,9 +25,9 @@ from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import ConnectionLost, ControlError
 from gossamer.mesh.control.session import PART_BYTES
 
-Mode: TypeAlias = Literal["replace", "update", "missing"]
+Mode: TypeAlias = Literal["add", "update", "missing"]
 
-REQUESTS: dict[Mode, str] = {"replace": "table-import", "update": "table-update", "missing": "table-import-missing"}
+REQUESTS: dict[Mode, str] = {"add": "table-import", "update": "table-update", "missing": "table-import-missing"}
 PIPE_BYTES_MAX = 16 << 30  # more than a node accepts of usual rows; an endless pipe must not fill the disk
 
 _encode = Encoder().encode
@@ -75,10 +75,9 @@ class TableUpload:
         self._stage = "sending"  # then "sent", and then those of the node
 
     def send(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
-        """Return the numbers of ``added`` and ``replaced`` records, and the ``reset`` fields. Raises ``BadFile``."""
-        absent = self._content.absent_fields if self._mode == "replace" else []
+        """Return the numbers of ``added`` and ``replaced`` records. Raises ``BadFile``."""
         try:
-            answer = self._exchange(client, request | {"absent_fields": absent})
+            answer = self._exchange(client, request)
         except KeyboardInterrupt:
             self._reading.close()
             if self._stage == "writing":
@@ -97,7 +96,7 @@ class TableUpload:
             rows = self._content.rows_of(refused)
             problems = [Problem(text, "make the record smaller", rows.get(index, 0)) for index, text in refused.items()]
             raise BadFile(problems, len(problems), self._content.unit)
-        return {**answer, "reset": answer["reset"] if absent else []}  # the node reports it only for absent fields
+        return answer
 
     def _exchange(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
         answer: dict[str, Any] = {}

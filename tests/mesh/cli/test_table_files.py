@@ -26,7 +26,7 @@ from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.connection import Client
-from gossamer.mesh.control.errors import NoNode
+from gossamer.mesh.control.errors import NoNode, Refused
 from gossamer.mesh.control.session import PART_BYTES
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
@@ -72,11 +72,11 @@ async def test_an_import_with_ids_can_be_repeated(capsys: Capture) -> None:
         sales = node.table("sales", Sale)
         assert await load(SAVED, "--id", "no", "--dry-run") == 0
         out, err = capsys.readouterr()
-        assert out == "2 would be added, 0 would be replaced\n"
+        assert out == "2 would be added, 0 would be updated\n"
         assert "the header is row 2" in err
         assert not sales
         assert await load(SAVED, "--id", "no") == 0
-        assert capsys.readouterr().out == "2 added, 0 replaced\n"
+        assert capsys.readouterr().out == "2 added, 0 updated\n"
         assert dict(sales) == SALES
         with sales.edit("007") as sale:
             sale.votes += 1
@@ -84,8 +84,9 @@ async def test_an_import_with_ids_can_be_repeated(capsys: Capture) -> None:
         sales["other"] = other = Sale("rum", Decimal(1))
         assert await load(SAVED, "--id", "no", "--json") == 0
         report = {"space": "main", "table": "sales", "added": 0, "replaced": 2, "durable": True, "confirmed": None}
-        assert json.loads(capsys.readouterr().out) == report | {"reset": ["note"]}
-        assert dict(sales) == {**SALES, "other": other}
+        assert json.loads(capsys.readouterr().out) == report | {"reset": []}
+        edited = Sale("Café", Decimal("-4.20"), 3, "edited", {"a"})
+        assert dict(sales) == {**SALES, "007": edited, "other": other}
 
 
 async def test_rows_without_ids_are_added_in_their_order_in_each_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -329,32 +330,30 @@ async def test_an_endless_pipe_is_refused(capsys: Capture, monkeypatch: pytest.M
         assert "split it" in capsys.readouterr().err
 
 
-async def test_the_fields_that_an_import_resets_are_named(capsys: Capture) -> None:
-    prices = b"no,item,unit_price\n007,tea,5\n"
+async def test_no_request_replaces_a_whole_record() -> None:
+    whole = msgspec.msgpack.encode(("007", model_of(Sale).checked(SALES["008"], {})))
     async with serving() as node:
         node.table("sales", Sale).update(SALES)
-        assert await load(prices, "--id", "no", "--dry-run") == 0
-        assert "would be reset to their defaults: votes, tags — --update" in capsys.readouterr().err
-        assert await load(prices, "--id", "no") == 0
-        assert "were reset to their defaults: votes, tags — --update" in capsys.readouterr().err
-        assert await load(prices, "--id", "no") == 0
-        assert capsys.readouterr() == ("0 added, 1 replaced\n", "")
+        with pytest.raises(Refused, match="would reset the fields"):
+            await asyncio.to_thread(list, exchange([[whole]]))
+        assert dict(node.table("sales", Sale)) == SALES
 
 
-async def test_an_update_writes_only_the_columns_of_the_file(capsys: Capture) -> None:
+@pytest.mark.parametrize("flags", [(), ("--update",)], ids=["plain", "--update"])
+async def test_an_update_writes_only_the_columns_of_the_file(flags: tuple[str, ...], capsys: Capture) -> None:
     async with serving() as node:
         sales = node.table("sales", Sale)
         sales.update(SALES)
-        assert await load(b"no,unit_price\n007,5\n", "--id", "no", "--update", "--dry-run") == 0
+        assert await load(b"no,unit_price\n007,5\n", "--id", "no", *flags, "--dry-run") == 0
         assert capsys.readouterr() == ("0 would be added, 1 would be updated\n", "")
         assert dict(sales) == SALES
-        assert await load(b"no,unit_price\n007,5\n", "--id", "no", "--update") == 0
+        assert await load(b"no,unit_price\n007,5\n", "--id", "no", *flags) == 0
         assert sales["007"] == Sale("Café", Decimal(5), 3, tags={"a"})
         lines = b'{"no": "007", "votes": 9}\n{"no": "009", "item": "rum", "unit_price": 1}'
-        assert await load(lines, "--id", "no", "--update") == 0
+        assert await load(lines, "--id", "no", *flags) == 0
         assert capsys.readouterr().out.endswith("1 added, 1 updated\n")
         assert dict(sales) == SALES | {"007": Sale("Café", Decimal(5), 9, tags={"a"}), "009": Sale("rum", Decimal(1))}
-        assert await load(b"no,votes\n007,\n", "--id", "no", "--update") == 0
+        assert await load(b"no,votes\n007,\n", "--id", "no", *flags) == 0
         assert sales["007"].votes == 0
 
 
@@ -475,7 +474,7 @@ async def test_a_misused_option_is_named(words: str, capsys: Capture) -> None:
     [
         (["--missing"], b"no,item,unit_price\n1,tea,5\n", "0 added, 0 kept, 1 undeleted\n", 2),
         (["--update"], b"no,unit_price\n1,5\n", "0 added, 0 updated, 1 undeleted and updated\n", 5),
-        ([], b"no,item,unit_price,note\n1,tea,5,hot\n", "0 added, 0 replaced, 1 undeleted and replaced\n", 5),
+        ([], b"no,item,unit_price,note\n1,tea,5,hot\n", "0 added, 0 updated, 1 undeleted and updated\n", 5),
     ],
 )
 async def test_an_import_undeletes_and_keeps_concurrent_edits(
@@ -495,11 +494,11 @@ async def test_an_import_undeletes_and_keeps_concurrent_edits(
         assert await load(content, "--id", "no", *words, "--dry-run") == 0
         out, err = capsys.readouterr()
         assert out.replace("would be ", "") == summary
-        assert ("votes" in err) == (not words)  # only a replacement resets the field
+        assert not err
         assert list(sales.deleted()) == ["1"]
         assert await load(content, "--id", "no", *words) == 0
         assert capsys.readouterr().out == summary
-        assert dict(sales) == {"1": Sale("tea", Decimal(price), votes=1 if words else 0, note="hot")}
+        assert dict(sales) == {"1": Sale("tea", Decimal(price), votes=1, note="hot")}
 
 
 @pytest.mark.parametrize("options", [{}, {"secret": "a secret for imports"}, {"mesh": "shop", "keeper": False}])

@@ -1,5 +1,5 @@
 """A title with "Region:" is no header, NA in a text is a text, and 1.234 is a fraction. The column "Visitors #" has
-only the ids, and a row replaces its whole record."""
+only the ids, so the stored visitors stay."""
 
 import subprocess
 import sys
@@ -30,7 +30,7 @@ def check(client: Client) -> None:
     days = client.table("days", Day)
     days.put("7", Day("EU", 1, 37))
     said = load("days", "Region:,all,Visitors:,many\nVisitors #,region,temp_c\n7,NA,1.234\n", "--id", "Visitors #")
-    if days.get("7") != Day("NA", 1.234, 0):
+    if days.get("7") != Day("NA", 1.234, 37):
         sys.exit(f"the record is {days.get('7')}: {said}")
 
 

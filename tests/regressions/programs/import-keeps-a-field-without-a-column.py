@@ -1,4 +1,4 @@
-"""A file lacks the column of a field that has a default. The import resets that field, and has to name it."""
+"""A file lacks the column of a field that has a default. The import has to keep the stored value."""
 
 import subprocess
 import sys
@@ -26,9 +26,9 @@ def load(table: str, text: str, *words: str) -> str:
 
 def check(client: Client) -> None:
     client.table("days", Day).put("monday", Day("fair", 37))
-    for words in (("--dry-run",), ()):
-        if "visitors" not in (said := load("days", "day,note\nmonday,rain\n", "--id", "day", *words)):
-            sys.exit(f"it said only {said!r}")
+    said = load("days", "day,note\nmonday,rain\n", "--id", "day")
+    if (day := client.table("days", Day).get("monday")) != Day("rain", 37):
+        sys.exit(f"the record is {day}: {said}")
 
 
 if __name__ == "__main__":
