@@ -134,6 +134,11 @@ def import_(file: Path, dry_run: bool, **done: Unpack[WriteOptions]) -> None:
         complain(f"{'/'.join(map(str, path))} has concurrent values in the export", "a node can write only the first")
 
 
+for _option in import_.params:
+    if isinstance(_option, click.Option) and _option.name == "space":
+        _option.show_default = "the one that FILE names"
+
+
 def _named_space(name: str, beginning: bytes, *, is_whole: bool) -> str:
     """The space that the file ``name`` is an export of. There is no default, since an import deletes what it lacks."""
     from gossamer.crdt import InvalidValue
