@@ -12,9 +12,9 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import count, islice
 
-from gossamer.crdt.table_files.decoding import FileText
+from gossamer.crdt.table_files.decoding import HEAD_CHARS, FileText
 from gossamer.crdt.table_files.grid import Grid, GridRow, find_header, sheet_of
-from gossamer.crdt.table_files.problems import BadFile, Problem
+from gossamer.crdt.table_files.problems import OversizedRow, Problem
 from gossamer.crdt.table_files.sheet import ExpectedNames, Sheet
 from gossamer.crdt.table_files.source import ROW_CHARS_MAX
 
@@ -26,40 +26,66 @@ _SEPARATOR_LINE = re.compile(r'"?sep=([^"\r\n])"?[,;\t ]*(?:\r\n|\r|\n)', re.IGN
 
 def read_csv(text: FileText, expected: ExpectedNames, notices: list[str]) -> Sheet:
     """Find the header of ``text``. Raises ``BadFile``."""
-    csv.field_size_limit(ROW_CHARS_MAX)
+    csv.field_size_limit(2 * ROW_CHARS_MAX)  # ``_Lines`` refuses first, and names the limit
     declared = _SEPARATOR_LINE.match(text.head)  # a spreadsheet does not count this line as a row
     head = text.head[declared.end() :] if declared else text.head
+    lines = _Lines(text)
+    if len(text.head) >= HEAD_CHARS:
+        # The last line is incomplete. If it is the only one, it may be oversized, which its header would hide.
+        whole = head[: max(head.rfind("\n"), head.rfind("\r")) + 1]
+        if not whole.strip():
+            next(filter(str.strip, islice(lines.read(""), bool(declared), None)), None)
+        head = whole if whole.strip() else head
     separators = (declared[1],) if declared else SEPARATORS
     header = find_header({separator: _rows(_split(head), separator) for separator in separators}, expected)
     is_padded = len(header.cells) > 1 and all(cell.startswith(" ") for cell in header.cells[1:] if cell)
-    lines = _Lines(text)
 
     def rows(stage: str) -> Iterator[GridRow]:
-        return _rows(islice(lines.read(stage), bool(declared), None), header.separator, is_padded=is_padded)
+        for row in _rows(islice(lines.read(stage), bool(declared), None), header.separator, is_padded=is_padded):
+            lines.has_row_ended = True
+            yield row
 
     grid = Grid(rows, header.separator, lambda: lines.has_line_end, f'\n"1"{header.separator}' in head)
     return sheet_of(grid, header.number, expected, notices)
 
 
 class _Lines:
-    """The lines of a text, with their ends."""
+    """The lines of a text, with their ends. Raises ``BadFile`` for an oversized line or row."""
 
     def __init__(self, text: FileText) -> None:
         self._text = text
         self.has_line_end = True  # whether the last line has one; known after a pass
+        self.has_row_ended = False  # set by the reader, since a cell in quotes may span lines
 
     def read(self, stage: str) -> Iterator[str]:
-        last = ""  # it may continue in the next block, even after a carriage return
+        last: list[str] = []  # the parts of a line that may continue in the next block, even after a carriage return
+        last_chars = 0
+        row_chars = 0  # of the blocks in which no row has ended
         number = 1
         for block in filter(None, self._text.blocks(stage)):
-            *lines, last = _split(last + block)
-            yield from lines
-            number += len(lines)
-            if len(last) > ROW_CHARS_MAX:
+            if "\n" in block or "\r" in block or (last and last[-1].endswith(("\r", "\n"))):
+                *lines, rest = _split("".join([*last, block]))
+                self.has_row_ended = False
+                yield from lines
+                number += len(lines)
+                row_chars = 0 if self.has_row_ended else row_chars + sum(map(len, lines))
+                last = [rest]
+                last_chars = len(rest)
+            else:
+                last.append(block)
+                last_chars += len(block)
+            if last_chars > ROW_CHARS_MAX:
                 problem = Problem(f"the line exceeds {ROW_CHARS_MAX:,} characters", "check that this is CSV", number)
-                raise BadFile([problem], unit="line")
-        self.has_line_end = last.endswith(("\r", "\n"))
-        yield last
+                raise OversizedRow([problem], unit="line")
+            if row_chars + last_chars > ROW_CHARS_MAX:
+                raise _LongRow
+        line = "".join(last)
+        self.has_line_end = line.endswith(("\r", "\n"))
+        yield line
+
+
+class _LongRow(Exception):
+    """The lines of one row are too long together. Only the reader knows the number of that row."""
 
 
 def _split(text: str) -> Iterator[str]:
@@ -74,6 +100,9 @@ def _rows(lines: Iterable[str], separator: str, *, is_padded: bool = False) -> I
             cells = next(reader)
         except StopIteration:
             return
+        except _LongRow:
+            remedy = "shorten it, or check that each cell that begins with a quote ends with one"
+            raise OversizedRow([Problem(f"the row exceeds {ROW_CHARS_MAX:,} characters", remedy, number)]) from None
         except csv.Error:
             yield number, None
         else:

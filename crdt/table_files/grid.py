@@ -6,13 +6,14 @@ The names that the model expects decide which row is the header.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice, pairwise
+from itertools import dropwhile, islice, pairwise
 from typing import NamedTuple, TypeAlias
 
 from gossamer.crdt.table_files.formulas import unprotected
-from gossamer.crdt.table_files.problems import BadFile, Problem, quoted
+from gossamer.crdt.table_files.merged_cells import Merge
+from gossamer.crdt.table_files.problems import BadFile, Problem, quoted, quoted_row
 from gossamer.crdt.table_files.sheet import IGNORE_REMEDY, ExpectedNames, Sheet, SheetRow
 
 GridRow: TypeAlias = tuple[int, list[str] | None]  # its number and its cells; None if its quotes do not match
@@ -24,12 +25,16 @@ _NUMBER_WITH_COMMA = re.compile(r"[^\w,]*\d+(\.\d{3})*,\d+(\.\d+)?[^\w,]*")  # w
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """Rows of text cells. ``rows(stage)`` begins a pass through all of them. The other fields apply only to CSV."""
+    """Rows of text cells. ``rows(stage)`` begins a pass through all of them. It may skip empty ones."""
 
     rows: Callable[[str], Iterator[GridRow]]
+    # Only for CSV:
     separator: str = ""
     has_line_end: Callable[[], bool] = lambda: True  # whether the last row has one; known after a pass
     has_quoted_one: bool = False  # a row begins with "1" in quotes, as the first one does if R has numbered them
+    # Only for a workbook:
+    columns: Sequence[int] = ()  # for each cell of a row, its column in the sheet, from 1
+    merges: Sequence[Merge] = ()
 
 
 class HeaderCandidate(NamedTuple):
@@ -95,6 +100,17 @@ class _Body:
         needed = [index + 1 for index in self._named if not expected.is_optional(unprotected(self._header[index]))]
         # A single cell below several columns is as likely a note or a subtitle.
         self._cells_min = max([*needed, 2 if len(self._named) > 2 else 1])
+        self._header_end = self._merged_header_end(expected)
+
+    def _merged_header_end(self, expected: ExpectedNames) -> int:
+        """The last row into which a name of the header is merged."""
+        known = {
+            column for column, name in zip(self._grid.columns, self._header, strict=False) if expected.is_known(name)
+        }
+        bottoms = [
+            merge.bottom for merge in self._grid.merges if merge.top <= self._header_number and merge.left in known
+        ]
+        return max([self._header_number, *bottoms])
 
     def _read_header(self, expected: ExpectedNames) -> list[str]:
         title = ""
@@ -102,7 +118,7 @@ class _Body:
             if number == self._header_number:
                 break
             filled = [cell for cell in cells or () if cell.strip()]
-            if sum(map(expected.is_known, filled)) > 1:
+            if sum(map(expected.is_known, self._unmerged_with_header(number, cells or []))) > 1:
                 text = f"this row and row {self._header_number} both look like the header"
                 raise BadFile([Problem(text, "keep one header, or import the parts of the file one by one", number)])
             title = title or next(iter(filled), "")
@@ -112,8 +128,19 @@ class _Body:
             self._notices.append(f"the header is row {number}; the rows above it are left out, such as {quoted(title)}")
         return cells
 
+    def _unmerged_with_header(self, number: int, cells: list[str]) -> list[str]:
+        """The filled cells of a row above the header, without those that reach down into it."""
+        tall = {merge.left for merge in self._grid.merges if merge.top <= number < self._header_number <= merge.bottom}
+        return [cell for at, cell in enumerate(cells) if cell.strip() and self._column(at) not in tall]
+
+    def _column(self, index: int) -> int:
+        return self._grid.columns[index] if self._grid.columns else index + 1
+
+    def _letters(self, index: int) -> str:
+        return _letters(self._column(index) - 1)
+
     def _filled(self, stage: str) -> Iterator[GridRow]:
-        for number, cells in islice(self._grid.rows(stage), self._header_number, None):
+        for number, cells in dropwhile(lambda row: row[0] <= self._header_number, self._grid.rows(stage)):
             if cells is None:
                 yield number, None
                 return  # where the next row begins is unknown
@@ -161,7 +188,7 @@ class _Body:
             if cells is not None and (unnamed := self._filled_unnamed(cells)):
                 unnamed_rows += 1
                 at = unnamed[0]
-                first_unnamed = first_unnamed or f"{quoted(cells[at])} in row {number}, column {_letters(at)}"
+                first_unnamed = first_unnamed or f"{quoted(cells[at])} in row {number}, column {self._letters(at)}"
             if cells is None:
                 yield _bad_quotes(number)
             elif self._is_numbered and not _is_filled(cells[1:]):
@@ -197,17 +224,20 @@ class _Body:
             remedy = "put quotes around a value that contains the separator, or add the column to the header"
             return Problem(f"the row has {len(cells)} cells, but the header has {len(self._header)}", remedy, number)
         if len(cells) < self._cells_min:
-            remedy = "add the missing cells, which may be empty, or remove the row if it is not a record"
+            remedy = f"remove {quoted_row(cells)} if it is not a record, or add the missing cells, which may be empty"
             return Problem(f"the row has only {len(cells)} of the header's {self._named[-1] + 1} cells", remedy, number)
         if cells == self._header:
             return Problem("the row repeats the header", "remove it", number)
+        if number <= self._header_end:
+            return Problem("the row is merged with the header", "put the names of the fields into one row", number)
         for index in self._filled_unnamed(cells):
             if index > self._last_named and (split := self._split_number(cells[index - 1 : index + 1])):
                 remedy = f"put quotes around {quoted(split)} if it is one number, or else name the column"
-                return _unnamed(number, index, cells[index], remedy)
+                return _unnamed(number, self._letters(index), cells[index], remedy)
             if self._used is None:
                 as_ids = '; if it has the ids, give --id ""' if index == 0 else ""
-                return _unnamed(number, index, cells[index], f"name the column, or remove it{as_ids}; {IGNORE_REMEDY}")
+                remedy = f"name the column, or remove it{as_ids}; {IGNORE_REMEDY}"
+                return _unnamed(number, self._letters(index), cells[index], remedy)
         return None
 
     def _filled_unnamed(self, cells: list[str]) -> list[int]:
@@ -225,8 +255,8 @@ def _is_filled(cells: list[str]) -> bool:
     return any(map(str.strip, cells))
 
 
-def _unnamed(number: int, index: int, cell: str, remedy: str) -> Problem:
-    return Problem(f"{quoted(cell)} is in column {_letters(index)}, which has no name", remedy, number)
+def _unnamed(number: int, letters: str, cell: str, remedy: str) -> Problem:
+    return Problem(f"{quoted(cell)} is in column {letters}, which has no name", remedy, number)
 
 
 def _bad_quotes(number: int) -> Problem:

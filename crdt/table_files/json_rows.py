@@ -6,20 +6,25 @@ import io
 import json
 import re
 from collections.abc import Iterator
-from itertools import count
+from itertools import accumulate, count
 from typing import Any, NoReturn
 
 from gossamer.crdt.table_files.decoding import FileText
 from gossamer.crdt.table_files.json_values import DECODER
-from gossamer.crdt.table_files.problems import BadCell, BadFile, Problem, Problems
+from gossamer.crdt.table_files.problems import BadCell, BadFile, OversizedRow, Problem, Problems
 from gossamer.crdt.table_files.sheet import MISSING, Sheet, SheetRow
 from gossamer.crdt.table_files.source import ROW_CHARS_MAX
 
 KEYS_MAX = 1000  # each row gets a cell for each key of the file
+LONG_CHARS = 64 << 10  # a longer value is measured before it is parsed again, since its objects take much more memory
+TOKEN_CHARS_MAX = 16  # more than -Infinity, or an escaped pair of surrogates
 FORM_REMEDY = "write an array of objects, or one object on each line"
 
 _BEGINNING = re.compile(r'\s*(\{\s*["}]|\[\s*[\]{])')
 _CONTENT = re.compile(r"\S")
+_UNCLOSED_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+\\?\Z', re.DOTALL)
+_NO_BRACKET = re.compile(r"[^\[\]{}]+")
+_DEPTHS = {"[": 1, "{": 1, "]": -1, "}": -1}
 
 
 def is_json_file(text: FileText) -> bool:
@@ -105,13 +110,20 @@ class _Scanner:
         return is_next
 
     def _value(self) -> tuple[Any, int]:
+        is_whole = False
         while True:
             try:
                 value, end = DECODER.raw_decode(self._buffer, self._at)
             except json.JSONDecodeError as wrong:
                 # The end of the buffer may have truncated a valid value.
                 offset = wrong.pos - self._at
-                if len(self._buffer) - self._at > ROW_CHARS_MAX or not self._read_more():
+                is_at_end = wrong.pos + TOKEN_CHARS_MAX >= len(self._buffer)
+                if is_whole or not (is_at_end or _UNCLOSED_STRING.match(self._buffer, wrong.pos)):
+                    self._refuse_syntax(wrong.msg, wrong.pos)
+                if len(self._buffer) - self._at > min(LONG_CHARS, ROW_CHARS_MAX):
+                    self._read_whole_value()
+                    is_whole = True
+                elif not self._read_more():
                     self._refuse_syntax(wrong.msg, self._at + offset)
                 continue
             except BadCell as wrong:
@@ -145,6 +157,23 @@ class _Scanner:
         self._at = 0
         return added > 0
 
+    def _read_whole_value(self) -> None:
+        """Read up to the end of the value that begins at the position, unless that is too far."""
+        self._dropped = self._column(self._at)
+        parts = [self._buffer[self._at :]]
+        size = 0
+        nesting = _Nesting()
+        while not nesting.ends_in(parts[-1]):
+            size += len(parts[-1])
+            if size > ROW_CHARS_MAX:
+                text = f"the value is too long: a row has at most {ROW_CHARS_MAX:,} characters"
+                raise OversizedRow([Problem(text, f"shorten it, or {FORM_REMEDY}", self._line)], unit="line")
+            if (block := next(self._blocks, None)) is None:
+                break
+            parts.append(self._newlines.decode(block))
+        self._buffer = "".join(parts)
+        self._at = 0
+
     def _column(self, position: int) -> int:
         """How many characters its line has before ``position``."""
         line_end = self._buffer.rfind("\n", 0, position)
@@ -153,6 +182,25 @@ class _Scanner:
     def _refuse_syntax(self, reason: str, position: int) -> NoReturn:
         self._advance(position)
         text = f"invalid JSON ({reason}: character {self._column(position) + 1})"
-        remedy = f"correct it; a row has at most {ROW_CHARS_MAX:,} characters"
-        is_long = len(self._buffer) > ROW_CHARS_MAX
-        raise BadFile([Problem(text, remedy if is_long else "correct it", self._line)], unit="line")
+        raise BadFile([Problem(text, "correct it", self._line)], unit="line")
+
+
+class _Nesting:
+    """Follows the quotes and brackets of one JSON value, without building it."""
+
+    def __init__(self) -> None:
+        self._depth = 0
+        self._is_in_string = False
+        self._escape = ""  # a backslash at the end of the previous part
+
+    def ends_in(self, part: str) -> bool:
+        """Whether the value ends in this next part of its text."""
+        text = (self._escape + part).replace("\\\\", "").replace('\\"', "")
+        self._escape = "\\" if text.endswith("\\") else ""
+        pieces = text.split('"')
+        outside = pieces[self._is_in_string :: 2]
+        self._is_in_string ^= len(pieces) % 2 == 0
+        brackets = _NO_BRACKET.sub("", "".join(outside))
+        depths = [*accumulate(map(_DEPTHS.__getitem__, brackets), initial=self._depth)]
+        self._depth = depths[-1]
+        return 0 in depths[1:] or (self._depth == 0 and not self._is_in_string)

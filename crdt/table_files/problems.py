@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 PROBLEMS_SHOWN = 20  # about one screen
@@ -46,6 +47,10 @@ class BadFile(Exception):
         return f"{', '.join(place)}: {problem.text}" if place else problem.text
 
 
+class OversizedRow(BadFile):
+    """A row is too long to be read at all."""
+
+
 class Problems:
     """Counts all problems, and keeps the first ones. ``unit`` is the word for a row: "row", "line" or "item"."""
 
@@ -70,3 +75,8 @@ class Problems:
 def quoted(text: str) -> str:
     """The beginning of ``text``, for a message."""
     return repr(text if len(text) <= QUOTED_CHARS_MAX else text[:QUOTED_CHARS_MAX] + "…")
+
+
+def quoted_row(cells: Iterable[str]) -> str:
+    """The beginning of a row's filled cells, for a message."""
+    return quoted(" | ".join(filter(None, map(str.strip, cells))))

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import PurePath
-from typing import IO, Any, NamedTuple
+from typing import IO, Any, NamedTuple, TypeAlias
 
 from gossamer.crdt.table_files.column_reader import NUMBER_KINDS
 from gossamer.crdt.table_files.columns import Columns
@@ -19,15 +20,18 @@ from gossamer.crdt.table_files.decoding import FileText
 from gossamer.crdt.table_files.grid import Grid, find_header, sheet_of
 from gossamer.crdt.table_files.ids import SeenIds
 from gossamer.crdt.table_files.json_rows import is_json_file, read_json
+from gossamer.crdt.table_files.misfit_rows import as_whole_rows
 from gossamer.crdt.table_files.numbers import share_decimal_mark
-from gossamer.crdt.table_files.problems import BadFile, Problem, Problems
+from gossamer.crdt.table_files.problems import PROBLEMS_SHOWN, BadFile, OversizedRow, Problem, Problems, quoted
 from gossamer.crdt.table_files.records import ImportedRecord, LookUp, RecordReader
 from gossamer.crdt.table_files.sheet import ExpectedNames, Sheet, SheetHeader
 from gossamer.crdt.table_files.source import Progress, Source
-from gossamer.crdt.table_files.totals import column_of_total
-from gossamer.crdt.table_files.workbook_rows import is_workbook, read_workbook
+from gossamer.crdt.table_files.totals import Totals
+from gossamer.crdt.table_files.workbook_rows import is_workbook, read_workbook, sheet_remedy
 
 JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
+
+_FindSheet: TypeAlias = Callable[[ExpectedNames, list[str]], Sheet]  # it may add notices to the list
 
 
 @contextmanager
@@ -50,21 +54,14 @@ def open_table(
     """
     source = Source(file, progress)
     with ExitStack() as cleanup:
-        find_sheet: Callable[[ExpectedNames, list[str]], Sheet]
+        matcher = _Matcher(cls, id_name, ignores_other_columns, is_partial=look_up is not None)
         if is_workbook(source):
-            find_sheet = partial(_workbook_sheet, read_workbook(source, sheet_name, cleanup))
+            match = matcher.only_sheet(read_workbook(source, sheet_name, cleanup))
         elif sheet_name is not None:
             raise BadFile([Problem("the file is not a workbook, so it has no sheets", "leave out --sheet")])
         else:
-            find_sheet = _text_reader(FileText(source, encoding), file_name)
-
-        def match(columns: Columns) -> _Match:
-            expected = ExpectedNames(columns, id_name, ignores_other_columns)
-            notices: list[str] = []
-            sheet = find_sheet(expected, notices)
-            return _Match(sheet, SheetHeader(sheet, expected, is_partial=look_up is not None), notices)
-
-        sheet, header, notices = _best_match(match, cls)
+            match = matcher.best(_text_reader(FileText(source, encoding), file_name))
+        sheet, header, notices = match
         seen = cleanup.enter_context(closing(SeenIds()))
         yield ImportedTable(sheet, header, RecordReader(sheet, header, cls, seen, look_up, date_format), notices)
 
@@ -75,25 +72,66 @@ class _Match(NamedTuple):
     notices: list[str]
 
 
-def _best_match(match: Callable[[Columns], _Match], cls: Any) -> _Match:
-    """Ignore the signs in names only if that is needed. Then a title such as "Name:" stays a title."""
-    try:
-        exact = match(Columns(cls))
-    except BadFile:
-        return match(Columns(cls, ignores_signs=True))
-    if exact.header.ignores_others and exact.header.absent:
-        # "Temp (C)" must not be left out if the model has ``temp_c``.
-        loose = match(Columns(cls, ignores_signs=True))
-        if len(loose.header.columns) > len(exact.header.columns):
-            return loose
-    return exact
+@dataclass(frozen=True, slots=True)
+class _Matcher:
+    """Matches the header of a file with the model ``cls``. Its methods raise ``BadFile``."""
+
+    cls: Any
+    id_name: str | None
+    ignores_others: bool
+    is_partial: bool
+
+    def only_sheet(self, grids: dict[str, Grid]) -> _Match:
+        """Match the only sheet whose header fits."""
+        if len(grids) == 1:
+            (grid,) = grids.values()
+            return self.best(partial(_workbook_sheet, grid))
+        fitting: dict[str, _Match] = {}
+        misfits = []
+        for title, grid in grids.items():
+            try:
+                fitting[title] = self.best(partial(_workbook_sheet, grid))
+            except BadFile as refused:
+                first = refused.shown[0]
+                misfits.append(Problem(f"sheet {quoted(title)}: {refused.describe(first)}", first.remedy))
+        if not fitting:
+            raise BadFile(misfits[:PROBLEMS_SHOWN], len(misfits))
+        # A list of ids alone, as in a legend, does not compete with a sheet that has fields.
+        titles = [title for title, match in fitting.items() if match.header.columns.keys() - {match.header.id_index}]
+        titles = titles or [*fitting]
+        if len(titles) > 1:
+            raise BadFile([Problem("the model fits several sheets", sheet_remedy(titles))])
+        match = fitting[titles[0]]
+        match.notices.insert(0, f"only the sheet {quoted(titles[0])} fits the model; the others are left out")
+        return match
+
+    def best(self, find_sheet: _FindSheet) -> _Match:
+        """Ignore the signs in names only if that is needed. Then a title such as "Name:" stays a title."""
+        try:
+            exact = self._match(find_sheet, Columns(self.cls))
+        except OversizedRow:
+            raise  # other names would not help
+        except BadFile:
+            return self._match(find_sheet, Columns(self.cls, ignores_signs=True))
+        if exact.header.ignores_others and exact.header.absent:
+            # "Temp (C)" must not be left out if the model has ``temp_c``.
+            loose = self._match(find_sheet, Columns(self.cls, ignores_signs=True))
+            if len(loose.header.columns) > len(exact.header.columns):
+                return loose
+        return exact
+
+    def _match(self, find_sheet: _FindSheet, columns: Columns) -> _Match:
+        expected = ExpectedNames(columns, self.id_name, self.ignores_others)
+        notices: list[str] = []
+        sheet = find_sheet(expected, notices)
+        return _Match(sheet, SheetHeader(sheet, expected, is_partial=self.is_partial), notices)
 
 
 def _workbook_sheet(grid: Grid, expected: ExpectedNames, notices: list[str]) -> Sheet:
     return sheet_of(grid, find_header({"": grid.rows("")}, expected).number, expected, notices)
 
 
-def _text_reader(text: FileText, file_name: str) -> Callable[[ExpectedNames, list[str]], Sheet]:
+def _text_reader(text: FileText, file_name: str) -> _FindSheet:
     if is_json_file(text) or PurePath(file_name).suffix.lower() in JSON_SUFFIXES:
         sheet = read_json(text)
         return lambda expected, notices: sheet
@@ -127,29 +165,27 @@ class ImportedTable:
     def batches(self) -> Iterator[list[ImportedRecord]]:
         """Yield the records, once. Store none before the end, where it raises ``BadFile`` if any row has a problem."""
         problems = Problems(self.unit)
-        last = None
+        amounts = {at: reader for at, reader in self._reader.readers.items() if reader.column.kind in NUMBER_KINDS}
+        totals = Totals(self._sheet, amounts, self._header.id_index)
+        # The problems of a row that may be a total wait for the sums, so that it is not blamed on its empty cells.
+        waiting: list[Problem] = []
         for batch in self._sheet.batches("reading"):
             records, found = self._reader.read(batch)
+            if not self._sheet.is_json:
+                totals.note(batch)
+                found = as_whole_rows(batch, found)
+            found = [*waiting, *found]
+            waiting = [problem for problem in found if totals.may_be_total(problem.row)]
             for problem in found:
-                problems.add(problem)
-            if batch.numbers:
-                last = batch.numbers[-1], [cells[-1] for cells in batch.columns]
-            if not problems.count:
+                if not totals.may_be_total(problem.row):
+                    problems.add(problem)
+            if not problems.count and not waiting:
                 self.count += len(records)
                 yield records
-        if last is not None and not self._sheet.is_json:
-            self._check_last_row(*last, problems)
+        sums = totals.find()
+        for problem in (*sums.values(), *(problem for problem in waiting if problem.row not in sums)):
+            problems.add(problem)
         problems.check()
-
-    def _check_last_row(self, number: int, cells: list[str], problems: Problems) -> None:
-        """Refuse a row of totals, as under a bank statement. As a record it would double each sum."""
-        amounts = {at: reader for at, reader in self._reader.readers.items() if reader.column.kind in NUMBER_KINDS}
-        index = column_of_total(self._sheet, cells, amounts, self._header.id_index)
-        if index is not None:
-            remedy = "remove this row, or move it up if it is a record"
-            problems.add(
-                Problem("the cell is the sum of the rows above", remedy, number, self._sheet.names[index].strip())
-            )
 
     def notices(self) -> list[str]:
         """The assumptions that the user has to see. They are known after ``batches``."""

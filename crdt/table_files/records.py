@@ -15,7 +15,7 @@ from gossamer.crdt.table_files.ids import SeenIds
 from gossamer.crdt.table_files.numbers import lost_digits
 from gossamer.crdt.table_files.problems import BadCell, Problem, quoted
 from gossamer.crdt.table_files.sheet import IGNORE_REMEDY, MISSING, Batch, Sheet, SheetHeader
-from gossamer.crdt.table_files.workbook_cells import ErrorCell, NumberCell
+from gossamer.crdt.table_files.workbook_cells import COVERED, ErrorCell, NumberCell
 from gossamer.crdt.tables.flat import are_rows
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.typed.differences import differences
@@ -189,6 +189,8 @@ class RecordReader:
     def _id(self, cell: Any, fields: Fields | None) -> str | None:
         """The id in ``cell``. If that is also a field, it comes from ``fields``, if any. Raises ``BadCell``."""
         is_grid = not self._sheet.is_json
+        if type(cell) is ErrorCell and cell == COVERED:
+            raise cell.problem()
         if cell is MISSING or cell is None or (is_grid and not cell.strip()):
             raise BadCell("the id is missing", "give each row an id")
         column = self._header.id_column

@@ -9,7 +9,8 @@ from typing import IO, TypeAlias
 Progress: TypeAlias = Callable[[str, int, int], None]  # takes a stage, the bytes that are done, and all bytes
 
 BLOCK_BYTES = 256 << 10
-ROW_CHARS_MAX = 16 << 20  # far more than a record can have; an unclosed quote must not load the rest of the file
+# Far more than one write can have. At four bytes a character, refusing a longer row takes 32 MiB.
+ROW_CHARS_MAX = 8_000_000
 
 
 class Source:

@@ -7,10 +7,12 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
+from gossamer.crdt.table_files.number_formats import padded
 from gossamer.crdt.table_files.problems import BadCell, quoted
 
 DIGITS_KEPT = 15  # by a spreadsheet, in a number
 UNCOMPUTED = "=…"
+COVERED = ""  # by a merged cell that begins further left
 
 _ESCAPED_CONTROL = re.compile(r"_x(00[01][0-9A-F])_")  # such as a carriage return; openpyxl leaves these as they are
 
@@ -26,7 +28,9 @@ class NumberCell(str):
         if not abs(number) < 10**DIGITS_KEPT:
             text = f"{quoted(self)} may have lost digits, as a spreadsheet keeps only {DIGITS_KEPT}"
             raise BadCell(text, 'format the column as "Text", and enter its numbers again')
-        return f"{Decimal(f'{number:.{DIGITS_KEPT}g}'):f}"
+        whole, point, fraction = f"{Decimal(f'{number:.{DIGITS_KEPT}g}'):f}".partition(".")
+        width = self.index(".") if self.lstrip("-").startswith("0") else 0  # the leading zeros of its format
+        return whole.zfill(width) + point + fraction
 
 
 class DateCell(str):
@@ -36,7 +40,7 @@ class DateCell(str):
 
 
 class ErrorCell(str):
-    """An error such as #DIV/0!, or ``UNCOMPUTED`` for a formula whose result the file lacks."""
+    """An error such as #DIV/0!, ``UNCOMPUTED`` for a formula whose result the file lacks, or ``COVERED``."""
 
     __slots__ = ()
 
@@ -44,6 +48,8 @@ class ErrorCell(str):
         if self == UNCOMPUTED:
             remedy = "open the file in a spreadsheet, recalculate it, and save it"
             return BadCell("the file lacks the result of this formula", remedy)
+        if self == COVERED:
+            return BadCell("the cell is merged with the one to its left", "unmerge them, and give each its value")
         return BadCell(f"the cell has the error {quoted(self)}", "correct it in the spreadsheet")
 
 
@@ -65,10 +71,9 @@ def text_of(cell: Any) -> str:
         case timedelta() as duration:
             return _hours(duration)
         case number if abs(number) < 10**DIGITS_KEPT and number == int(number):
-            zeros = cell.number_format  # 00000 shows a postal code
-            return str(int(number)).zfill(0 if zeros.strip("0") else len(zeros))
+            return padded(int(number), cell.number_format)
         case number:
-            return NumberCell(repr(number))
+            return NumberCell(padded(number, cell.number_format))
 
 
 def _hours(duration: timedelta) -> str:

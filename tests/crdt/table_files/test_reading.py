@@ -306,6 +306,52 @@ def test_a_row_with_an_id_is_a_record_and_a_rounded_total_is_none() -> None:
         texts_of(b"text,amount\ntea,4.75\nmilk,4.75\nTotal,9.51")
 
 
+@dataclass
+class Sale:
+    item: str
+    day: date
+    amount: Decimal
+
+
+@pytest.mark.parametrize(
+    ("row", "named"),
+    [
+        ("Total,,3.30", "so the row 'Total | 3.30' is a total"),
+        ("Összesen,,3.30", "so the row 'Összesen | 3.30' is a total"),
+        ("Total,,9.99", "the row 'Total | 9.99' does not fit"),
+        (",Total:,3.30", "so the row 'Total: | 3.30' is a total"),
+        ("Total,3.30", "remove 'Total | 3.30' if it is not a record"),
+        ("Prices include tax,,", "the row 'Prices include tax' does not fit"),
+    ],
+)
+def test_a_row_that_is_no_record_is_named_once_and_as_a_whole(row: str, named: str) -> None:
+    content = f"item,day,amount\ntea,2027-01-04,1.10\ncake,2027-01-05,2.20\n{row}\n"
+    with pytest.raises(BadFile, match=r"^row 4") as refused:
+        read_table(content.encode(), Sale)
+    assert named in str(refused.value)
+    assert refused.value.count == 1
+
+
+@pytest.mark.parametrize(
+    ("rows", "totals"),
+    [
+        ("a,1 b,2 Subtotal,3 c,4 d,5 Subtotal,9 Total,12", [4, 7, 8]),
+        ("a,1 b,2 Total,3 c,4", [4]),
+        ("Total,3 a,1 b,2", [2]),
+        ("a,1 b,2 Sumatra,3 Total,50 c,4", []),
+    ],
+    ids=["subtotals", "in the middle", "at the top", "records"],
+)
+def test_totals_that_fit_the_model_are_refused_in_any_row(rows: str, totals: list[int]) -> None:
+    content = "\n".join(["text,amount", *rows.split()]).encode()
+    if not totals:
+        assert len(texts_of(content)) == len(rows.split())
+        return
+    with pytest.raises(BadFile, match="is a total") as refused:
+        texts_of(content)
+    assert [problem.row for problem in refused.value.shown] == totals
+
+
 def test_two_joined_files_are_refused() -> None:
     with pytest.raises(BadFile, match=r"row 1:.*row 3.*header"):
         texts_of(b"text,amount\ntea,1\ntext,amount,day\nmilk,2,")

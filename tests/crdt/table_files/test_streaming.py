@@ -91,7 +91,7 @@ def test_a_problem_is_found_across_batches(last: bytes, text: str, monkeypatch: 
 @pytest.mark.parametrize(
     ("content", "text"),
     [
-        (b'place\n"' + b"x\n" * 500, "row 2: a cell begins with a quote"),
+        (b'place\n"' + b"x\n" * 500, "row 2: the row exceeds 100 characters: shorten it, or check that each cell"),
         (b"place\n" + b"x" * 1000, "line 2: the line exceeds 100 characters"),
         (b'{"place": "' + b"x" * 1000 + b'"}', "a row has at most 100 characters"),
     ],
@@ -102,6 +102,38 @@ def test_an_endless_row_is_refused(content: bytes, text: str, monkeypatch: pytes
     for module in ("csv_rows", "json_rows"):
         monkeypatch.setattr(f"gossamer.crdt.table_files.{module}.ROW_CHARS_MAX", 100)
     assert text in outcome(content, Reading)[0]
+
+
+@pytest.mark.parametrize(
+    ("start", "filling", "place"),
+    [
+        (b"", b"x", "line 1"),
+        (b"place\nOslo\n", b"x,", "line 3"),
+        (b'place\nOslo\n"', b"x" * 79 + b"\n", "row 3"),
+        (b'{"place": "Oslo"}\n{"place": "', b'\\"}', "line 2"),
+        (b'[\n{"place": [', b'{"a": "]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]"},', "line 2"),
+    ],
+    ids=["a header", "cells", "a cell with line ends", "a string", "objects"],
+)
+def test_an_oversized_row_is_refused_before_it_is_built(start: bytes, filling: bytes, place: str) -> None:
+    content = start + filling * (20_000_000 // len(filling))
+    tracemalloc.start()
+    try:
+        with pytest.raises(BadFile, match=rf"^{place}: .* 8,000,000 characters"):
+            read_table(content, Reading)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 50_000_000
+
+
+def test_long_json_values_are_read_across_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gossamer.crdt.table_files.json_rows.LONG_CHARS", 0)
+    places = ['\\"}]', "\\", '{["', "é"]
+    content = json.dumps([{"place": place} for place in places]).encode()
+    for size in range(1, 12):
+        shrink(monkeypatch, size, 2)
+        assert [entry.plain["place"] for entry in read_table(content, Reading).entries] == places
 
 
 @pytest.mark.parametrize(

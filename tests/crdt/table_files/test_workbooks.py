@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import sys
 import zipfile
+from contextlib import ExitStack
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
@@ -13,6 +14,8 @@ import msgspec
 import pytest
 
 from gossamer.crdt.table_files.problems import BadFile
+from gossamer.crdt.table_files.source import Source
+from gossamer.crdt.table_files.workbook_rows import read_workbook
 from gossamer.crdt.tables.model import model_of
 from tests.crdt.table_files.support import read_table
 from tests.crdt.table_files.test_reading import Day
@@ -106,6 +109,133 @@ def test_formats_give_leading_zeros_and_hide_no_value() -> None:
     assert values(saved(workbook), str) == ["01067", "0.15", ""]
 
 
+@pytest.mark.parametrize(
+    ("number", "format", "shown"),
+    [
+        (21341234, r"00000\-0000", "021341234"),
+        (12345678, "000-00-0000", "012345678"),
+        (612345678, '0#" "##" "##" "##" "##', "0612345678"),
+        (2134, r"[<=99999]00000;00000\-0000", "02134"),
+        (21341234, r"[<=99999]00000;00000\-0000", "021341234"),
+        (42, "[$-409][Color10]0000_0;@", "0042"),
+        (-42, "00000;(000)", "-042"),
+        (42, '"No. 10;"0000', "0042"),
+        (171555, r"\0General", "0171555"),
+        (171555, '"(0"###")" ###', "0171555"),
+        (8.45, "000.00", "008.45"),
+        (42, "#,##0.00", "42"),
+        (42, "000%", "42"),
+        (42, "000.0E+00", "42"),
+        (42, "0000,", "42"),
+        (0, "#", "0"),
+    ],
+)
+def test_each_format_gives_its_leading_zeros(number: float, format: str, shown: str) -> None:
+    workbook = column(number)
+    workbook.active["B2"].number_format = format
+    content = saved(workbook)
+    assert values(content, str) == [shown]
+    assert values(content, float) == [number]
+    assert values(content, Decimal) == [Decimal(str(number))]
+
+
+class Product(msgspec.Struct):
+    name: str
+    tax: int = 0
+    cents: int = 0
+
+
+def products(rows: list[list[Any]], *merged: str, **options: Any) -> list[tuple[Any, ...]]:
+    """The ranges are merged as by LibreOffice, which can keep the values that they hide."""
+    ranges = "".join(f'<mergeCell ref="{cells}"/>' for cells in merged)
+    end = f"</sheetData><mergeCells>{ranges}</mergeCells>".encode()
+    content = edited(saved(workbook_of(*rows)), SHEET, b"</sheetData>", end)
+    return [tuple(entry.plain.values()) for entry in read_table(content, Product, **options).entries]
+
+
+HEADER = ["name", "tax", "cents"]
+
+
+@pytest.mark.parametrize(
+    ("rows", "merged"),
+    [
+        ([HEADER, ["tea", 7, 1], ["cake", None, 2]], ["B2:B3"]),
+        ([HEADER, ["tea", 7, 1], ["cake", 19, 2]], ["B2:B1048576"]),
+        ([HEADER, ["tea", 7, 1], [], ["cake", 7, 2]], ["A2:A3", "B2:B3", "C2:C3"]),
+        ([["Prices"], HEADER, ["tea", 7, 1], ["cake", 7, 2]], ["A1:C1"]),
+        ([HEADER, [], ["tea", 7, 1], ["cake", 7, 2]], ["A1:A2", "B1:B2", "C1:C2"]),
+        ([["name", "tax", "Price"], [None, None, "cents"], ["tea", 7, 1], ["cake", 7, 2]], ["A1:A2", "B1:B2"]),
+        (
+            [["name", None, "tax", "cents"], ["tea", None, 7, 1], ["cake", None, None, 2]],
+            ["A1:B1", "A2:B2", "A3:B3", "C2:C3"],
+        ),
+    ],
+    ids=["rows", "hidden value", "tall record", "title", "tall header", "header of two rows", "wide column"],
+)
+def test_a_merged_cell_has_its_value_in_each_row(rows: list[list[Any]], merged: list[str]) -> None:
+    assert products(rows, *merged) == [("tea", 7, 1), ("cake", 7, 2)]
+
+
+@pytest.mark.parametrize(
+    ("rows", "merged", "text"),
+    [
+        ([HEADER, ["Drinks"], ["tea", 7, 1]], "A2:C2", "row 2: the row 'Drinks' does not fit"),
+        ([HEADER, ["tea", 7]], "B2:C2", r"row 2: .*column 'cents': the cell is merged"),
+        ([HEADER, [None, 0, 0], ["tea", 7, 1]], "A1:A2", "row 2: the row is merged with the header"),
+    ],
+    ids=["subheading", "two fields", "header"],
+)
+def test_a_cell_that_is_merged_over_two_meanings_is_refused(rows: list[list[Any]], merged: str, text: str) -> None:
+    with pytest.raises(BadFile, match=text) as refused:
+        products(rows, merged)
+    assert refused.value.count == 1
+
+
+@pytest.mark.parametrize("stray", ["XFD1", "XFD2", "XFD1048576"])
+def test_a_stray_cell_pads_no_rows(stray: str) -> None:
+    workbook = column(1, 2)
+    workbook.active[stray] = "x"
+    content = saved(workbook)
+    with ExitStack() as cleanup:
+        (grid,) = read_workbook(Source(io.BytesIO(content), lambda *_: None), None, cleanup).values()
+        assert sum(len(cells or ()) for _, cells in grid.rows("")) <= 12
+    assert values(content, int, ignores_other_columns=True) == [1, 2]
+    with pytest.raises(BadFile, match=r"column (XFD|'x')"):
+        values(content, int)
+
+
+def test_the_only_sheet_that_fits_is_read() -> None:
+    workbook = workbook_of(["Counted on Monday."])
+    legend = workbook.create_sheet("Legend")
+    legend.append(["name", "as on the label"])
+    with pytest.raises(BadFile, match=r"(?s)sheet 'Sheet': row 1: neither.*sheet 'Legend': row 1, column 'as on"):
+        read_table(saved(workbook), Product)
+    stock = workbook.create_sheet("Stock")
+    stock.append(["name", "tax"])
+    stock.append(["tea", 7])
+    workbook.create_sheet("Names").append(["name"])
+    entries, notices = read_table(saved(workbook), Product, "name")
+    assert [entry.id for entry in entries] == ["tea"]
+    assert notices == ["only the sheet 'Stock' fits the model; the others are left out"]
+
+
+@pytest.mark.parametrize("is_shared", [False, True], ids=["inline", "shared"])
+def test_an_oversized_cell_is_named(is_shared: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gossamer.crdt.table_files.workbook_sizes.ROW_CHARS_MAX", 500)
+    monkeypatch.setattr("gossamer.crdt.table_files.workbook_sizes.BLOCK_BYTES", 7)
+    content = saved(column(*["short"] * 20, "long"))
+    assert len(values(content, str)) == 21
+    if is_shared:
+        file = io.BytesIO(edited(content, SHEET, b'"inlineStr"><is><t>long</t></is>', b'"s"><v>2</v>'))
+        with zipfile.ZipFile(file, "a") as archive:
+            archive.writestr("xl/sharedStrings.xml", f"<sst><si/><si><t>a</t></si><si><t>{'x' * 1000}</t></si></sst>")
+        content = file.getvalue()
+    else:
+        content = edited(content, SHEET, b"long", b"x" * 1000)
+    with pytest.raises(BadFile, match="the cell B22 exceeds 500 bytes"):
+        values(content, str)
+
+
 def test_dates_that_count_from_1904_are_read() -> None:
     workbook = column(date(2026, 4, 3))
     workbook.epoch = datetime(1904, 1, 1)
@@ -125,7 +255,7 @@ def test_one_of_several_sheets_has_to_be_named() -> None:
     other = workbook.create_sheet("Other")
     other.append(["name", "value"])
     other.append(["b", 2])
-    with pytest.raises(BadFile, match="several sheets: give --sheet one of: 'Sheet', 'Other'"):
+    with pytest.raises(BadFile, match="fits several sheets: give --sheet one of: 'Sheet', 'Other'"):
         values(saved(workbook), int)
     with pytest.raises(BadFile, match="no sheet 'Otter'"):
         values(saved(workbook), int, sheet_name="Otter")
@@ -147,7 +277,7 @@ def test_one_of_several_sheets_has_to_be_named() -> None:
     ids=["zip bomb", "entities", "cut", "far row"],
 )
 def test_a_hostile_workbook_is_refused(old: bytes, new: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.crdt.table_files.workbook_rows.SMALL_BYTES", 1 << 20)
+    monkeypatch.setattr("gossamer.crdt.table_files.workbook_sizes.SMALL_BYTES", 1 << 20)
     monkeypatch.setattr("gossamer.crdt.table_files.workbook_rows.SHEET_ROWS_MAX", 100)
     with pytest.raises(BadFile, match=text):
         values(edited(saved(column(1)), SHEET, old, new), int)
