@@ -63,12 +63,14 @@ class _Lines:
         row_chars = 0  # of the blocks in which no row has ended
         number = 1
         for block in filter(None, self._text.blocks(stage)):
-            if "\n" in block or "\r" in block or (last and last[-1].endswith(("\r", "\n"))):
-                *lines, rest = _split("".join([*last, block]))
+            if "\n" in block or "\r" in block or (last and last[-1].endswith("\r")):
+                text = "".join([*last, block])
+                end = max(text.rfind("\n"), text.rfind("\r", 0, -1)) + 1
+                lines, rest = text[:end], text[end:]
                 self.has_row_ended = False
-                yield from lines
-                number += len(lines)
-                row_chars = 0 if self.has_row_ended else row_chars + sum(map(len, lines))
+                yield from _split(lines)
+                number += lines.count("\n") + lines.count("\r") - lines.count("\r\n")
+                row_chars = 0 if self.has_row_ended else row_chars + len(lines)
                 last = [rest]
                 last_chars = len(rest)
             else:
@@ -80,8 +82,9 @@ class _Lines:
             if row_chars + last_chars > ROW_CHARS_MAX:
                 raise _LongRow
         line = "".join(last)
-        self.has_line_end = line.endswith(("\r", "\n"))
-        yield line
+        self.has_line_end = not line or line.endswith("\r")
+        if line:
+            yield line
 
 
 class _LongRow(Exception):
