@@ -24,6 +24,14 @@ _BEGINNING = re.compile(r'\s*(\{\s*["}]|\[\s*[\]{])')
 _CONTENT = re.compile(r"\S")
 _UNCLOSED_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+\\?\Z', re.DOTALL)
 _NO_BRACKET = re.compile(r"[^\[\]{}]+")
+# By the character at which the parser stops. Newer Pythons stop at a trailing comma, and older ones after it.
+_SYNTAX_REMEDIES = {
+    **dict.fromkeys(",]}", "remove a trailing comma, or add what is missing"),
+    **dict.fromkeys("/#", "remove the comment, since JSON has none"),
+    "`": "remove the code fence around the JSON",
+    "'": "use double quotes",
+    "": "check that the file is complete",
+}
 _DEPTHS = {"[": 1, "{": 1, "]": -1, "}": -1}
 
 
@@ -182,7 +190,8 @@ class _Scanner:
     def _refuse_syntax(self, reason: str, position: int) -> NoReturn:
         self._advance(position)
         text = f"invalid JSON ({reason}: character {self._column(position) + 1})"
-        raise BadFile([Problem(text, "correct it", self._line)], unit="line")
+        remedy = _SYNTAX_REMEDIES.get(self._buffer[position : position + 1], "correct it")
+        raise BadFile([Problem(text, remedy, self._line)], unit="line")
 
 
 class _Nesting:

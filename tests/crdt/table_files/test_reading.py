@@ -352,6 +352,22 @@ def test_totals_that_fit_the_model_are_refused_in_any_row(rows: str, totals: lis
     assert [problem.row for problem in refused.value.shown] == totals
 
 
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ('[{"text": "tea"},]', "trailing comma"),
+        ('[{"text": "tea",}]', "trailing comma"),
+        ('// sales\n[{"text": "tea"}]', "comment"),
+        ('```json\n[{"text": "tea"}]\n```', "code fence"),
+        ("[{'text': 'tea'}]", "double quotes"),
+        ('[{"text": "tea"}', "complete"),
+    ],
+)
+def test_invalid_json_is_refused_with_its_cause(content: str, cause: str) -> None:
+    with pytest.raises(BadFile, match=rf"line 1: invalid JSON.*{cause}"):
+        texts_of(content.encode(), file_name="sales.json")
+
+
 def test_two_joined_files_are_refused() -> None:
     with pytest.raises(BadFile, match=r"row 1:.*row 3.*header"):
         texts_of(b"text,amount\ntea,1\ntext,amount,day\nmilk,2,")
