@@ -83,7 +83,7 @@ def test_commands_work_beside_the_app_and_without_it(site):
     follower = site.start("follow")
     read_until(follower, "0 notes")
     for count in (1, 2):
-        assert run(site, IMPORT) == "1 added, 0 replaced\n"
+        assert run(site, IMPORT) == "1 added, 0 updated\n"
         assert run(site, SQL).count("Tea") == count
         run(site, BACKUP)
         assert (site.cwd / "notes.backup").stat().st_size
