@@ -198,12 +198,14 @@ class _Body:
             elif self._used is not None and not _is_filled([cells[at] for at in self._used if at < len(cells)]):
                 continue  # such as a note beside the table
             else:
+                lacking = 0
                 if len(cells) < width:
+                    lacking = sum(index >= len(cells) for index in named)
                     short_rows += 1
                     first_short = first_short or number
                     cells += [""] * (width - len(cells))
                 kept = cells if len(cells) == len(named) else [cells[index] for index in named]
-                yield SheetRow(number, kept, len("".join(kept)))
+                yield SheetRow(number, kept, len("".join(kept)), lacking)
         if unnamed_rows:
             self._notices.append(
                 f"rows with a cell that is left out, since its column has no name: {unnamed_rows:,}, "
@@ -214,7 +216,8 @@ class _Body:
             yield Problem("the file ends before the last cell of this row", remedy, number)
         elif short_rows:
             self._notices.append(
-                f"rows that lack their last cells, which count as empty: {short_rows:,}, such as row {first_short}"
+                "rows that lack their last cells, which in a new record count as empty: "
+                f"{short_rows:,}, such as row {first_short}"
             )
 
     def _misfit(self, number: int, cells: list[str]) -> Problem | None:

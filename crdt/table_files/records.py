@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from types import NoneType
 from typing import Any, NamedTuple, TypeAlias
 
 from gossamer.crdt.core.errors import InvalidValue
@@ -18,7 +19,10 @@ from gossamer.crdt.table_files.sheet import IGNORE_REMEDY, MISSING, Batch, Sheet
 from gossamer.crdt.table_files.workbook_cells import COVERED, ErrorCell, NumberCell
 from gossamer.crdt.tables.flat import are_rows
 from gossamer.crdt.tables.model import model_of
+from gossamer.crdt.tables.shape import options_of
 from gossamer.crdt.typed.differences import differences
+from gossamer.crdt.typed.fields import has_fields, keys_of
+from gossamer.crdt.typed.forms import Form
 
 Fields: TypeAlias = dict[str, Value]
 LookUp: TypeAlias = Callable[[list[str]], Mapping[str, Value]]  # returns the stored records among these ids
@@ -105,12 +109,12 @@ class RecordReader:
                     ids[row] = id
         stored = {id: plain for id, plain in look_up([*ids.values()]).items() if type(plain) is dict}
         before = {row: self._model.normalised(stored[id]) for row, id in ids.items() if id in stored}
-        # An empty cell states the default, whereas a key that a JSON object lacks states nothing.
+        # An empty cell states the default, whereas a cell or a key that a row lacks states nothing.
         stated = {row: [*fields] if self._sheet.is_json else self._keys for row, fields in given.items()}
-        merged = {
-            row: {key: value for key, value in old.items() if key not in stated[row]} | given[row]
-            for row, old in before.items()
-        }
+        for row in batch.lacking.keys() & given.keys():
+            count = len(batch.columns) - batch.lacking[row]
+            stated[row] = [column.key for at, column in self._header.columns.items() if at < count]
+        merged = {row: self._merged(old, given[row], stated[row]) for row, old in before.items()}
         plains = self._checked(given | merged, given)
         to_write = dict(stated)  # also for a new record, which another writer may create meanwhile
         for row in plains.keys() & before.keys():
@@ -119,6 +123,13 @@ class RecordReader:
             # The model's own code may derive further fields, such as a total from a price.
             to_write[row] = [key for key, value in plain.items() if key in stated[row] or value != old.get(key, value)]
         return plains, to_write
+
+    def _merged(self, old: Fields, given: Fields, stated: list[str]) -> Fields:
+        merged = {key: value for key, value in old.items() if key not in stated}
+        for column in self._header.columns.values():
+            if column.key in stated and column.key in given:
+                merged[column.key] = _overlaid(old.get(column.key), given[column.key], column.options)
+        return merged
 
     def _checked(self, fields: dict[int, Fields], given: dict[int, Fields]) -> dict[int, Value]:
         """The plain form of each record that the model accepts. ``given`` has the part of it that is from the file."""
@@ -221,6 +232,24 @@ class RecordReader:
     def _refuse(self, row: int, index: int | None, text: str, remedy: str) -> None:
         name = "" if index is None else self._sheet.names[index].strip()
         self._problems.append(Problem(text, remedy, row, name))
+
+
+def _overlaid(old: Value, new: Value, options: Sequence[Form]) -> Value:
+    """``new``, with the fields of ``old`` that it lacks if both are nested records of one class."""
+    if type(old) is not dict or type(new) is not dict:
+        return new
+    forms = [option for option in options if option.cls is not NoneType]
+    if len(forms) != 1 or forms[0].kind not in ("structure", "model") or not has_fields(forms[0].cls):
+        return new
+    names = keys_of(forms[0].cls)  # a file may use an alias of the stored key
+    stored_keys = {names[key]: key for key in old if names.get(key)}
+    field_forms = {field.name: field.form for field in forms[0].fields}
+    merged = dict(old)
+    for key, value in new.items():
+        name = names.get(key)
+        stored = merged.pop(stored_keys[name], None) if name in stored_keys else None
+        merged[key] = _overlaid(stored, value, options_of(field_forms[name])) if name in field_forms else value
+    return merged
 
 
 def _by_field(wrong: InvalidValue) -> list[InvalidValue]:

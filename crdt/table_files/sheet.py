@@ -22,6 +22,7 @@ class SheetRow(NamedTuple):
     number: int
     cells: list[Any]  # one for each name of the sheet
     size: int  # in characters
+    lacking: int = 0  # how many of the last cells were added as empty ones
 
 
 class Batch(NamedTuple):
@@ -30,6 +31,7 @@ class Batch(NamedTuple):
     numbers: Sequence[int]
     columns: list[Sequence[Any]]
     problems: list[Problem]
+    lacking: dict[int, int]  # as in ``SheetRow``, by the number of each short row
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,8 @@ class Sheet:
             fitting = [row for row in taken if isinstance(row, SheetRow)]
             columns: list[Sequence[Any]] = [*zip(*[row.cells for row in fitting], strict=True)]
             problems = [row for row in taken if isinstance(row, Problem)]
-            yield Batch([row.number for row in fitting], columns or [()] * len(self.names), problems)
+            lacking = {row.number: row.lacking for row in fitting if row.lacking}
+            yield Batch([row.number for row in fitting], columns or [()] * len(self.names), problems, lacking)
 
 
 def _next_rows(rows: Iterator[SheetRow | Problem]) -> list[SheetRow | Problem]:

@@ -368,6 +368,37 @@ def test_invalid_json_is_refused_with_its_cause(content: str, cause: str) -> Non
         texts_of(content.encode(), file_name="sales.json")
 
 
+@dataclass
+class Address:
+    city: str
+    floor: int = 0
+
+
+@dataclass
+class Customer:
+    name: str
+    address: Address | None = None
+    prices: dict[str, int] | None = None
+    points: int = 0
+
+
+@pytest.mark.parametrize(
+    ("content", "changed"),
+    [
+        ("id,name,address,points\na,Bo\n", {"name": "Bo"}),
+        ("id,name,address,points\na,Bo,\n", {"name": "Bo", "address": None}),
+        ('{"id": "a", "address": {"city": "Ulm"}}', {"address": {"city": "Ulm", "floor": 3}}),
+        ('{"id": "a", "prices": {"rum": 2}}', {"prices": {"rum": 2}}),
+    ],
+    ids=["short row", "empty cell", "nested record", "dict"],
+)
+def test_an_update_keeps_what_a_row_does_not_state(content: str, changed: dict[str, Any]) -> None:
+    stored = {"name": "Al", "address": {"city": "Kiel", "floor": 3}, "prices": {"tea": 1}, "points": 40}
+    (entry,) = read_table(content.encode(), Customer, "id", look_up=lambda ids: {"a": stored}).entries
+    assert entry.plain == stored | changed
+    assert [*entry.to_write] == [*changed]
+
+
 def test_two_joined_files_are_refused() -> None:
     with pytest.raises(BadFile, match=r"row 1:.*row 3.*header"):
         texts_of(b"text,amount\ntea,1\ntext,amount,day\nmilk,2,")
