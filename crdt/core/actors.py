@@ -37,8 +37,8 @@ class ActorTable:
     def __init__(self) -> None:
         self.names: list[str] = []  # by number
         self.indices: dict[str, int] = {}  # the number of each name
-        # ``sequence.purge`` records faulty actors in these two sets. Those in ``unasked`` have purged elements that
-        # were still visible, so their purges need events.
+        # ``sequence.purge`` records actors in these two sets. Those in ``unasked`` have purged elements that were
+        # visible here, so their purges need events.
         self.unasked: set[str] = set()
         # These have written a forged purge, which was not performed. The node reports them as misbehaving.
         self.skipped: set[str] = set()
@@ -85,7 +85,7 @@ def check_actor(name: object) -> str:
 
 
 def is_genesis(actor: str) -> bool:
-    """Whether this actor only writes the initial value of a document. Garbage collection does not wait for it."""
+    """Whether this actor only writes the initial value of a document."""
     return actor.startswith(GENESIS)
 
 

@@ -112,13 +112,16 @@ def _unpacker(raw: memoryview) -> Any:
     return msgpack.Unpacker(_MemoryFile(raw), read_size=PORTION_BYTES, max_buffer_size=BUFFER_BYTES_MAX, **limits)
 
 
-def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
-    """Split an array of ``count`` items, without copying them. Raises ``InvalidBytes`` or msgspec's errors."""
+def fields(plain: bytes | memoryview, count: int, optional: int = 0) -> Sequence[Any]:
+    """Split an array of ``count`` items and up to ``optional`` more, without copying them.
+
+    Raises ``InvalidBytes`` or msgspec's errors.
+    """
     if is_large(plain):
-        found = [item for _, item in islice(runs(plain, 1), count + 1)]
+        found = [item for _, item in islice(runs(plain, 1), count + optional + 1)]
     else:
         found = _decode(list[msgspec.Raw])(plain)
-    if len(found) != count:
+    if not count <= len(found) <= count + optional:
         raise InvalidBytes(f"malformed snapshot: wrong number of fields: expected {count}")
     return found
 

@@ -109,8 +109,6 @@ class Store:
     __slots__ = ()
     kind: ClassVar[str]
     """The name of the type."""
-    outlasts: ClassVar[bool] = False
-    """Whether its removals also win against writes of an actor that has seen nothing of this object."""
     # A sequence breaks ties by the names of actors, and a map passes the ``ActorTable`` on to its children.
     is_ordered: ClassVar[bool] = False
     """Whether it has a slot ``names``, which receives the order of the actors when the object is created."""
@@ -146,22 +144,6 @@ class Store:
     def removed_count(self) -> int:
         """Return the number of tombstones that are kept for replicas that return late."""
         return 0
-
-    def garbage(self) -> Iterable[Any]:
-        """Yield the parts that can be discarded once all replicas have seen the current state.
-
-        A part may have any form, and is truthy as long as it exists. Falsy items only let the caller pause. The object
-        may change between two items.
-        """
-        return ()
-
-    def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        """Yield the operations that discard a part on all replicas, each with the number of items that it discards.
-
-        ``found`` is a part that ``garbage`` yielded at ``clock``; only what is still garbage is discarded. Each
-        operation is written before the next one is requested.
-        """
-        raise NotImplementedError
 
     def others(self, names: ActorTable) -> list[Value]:
         """Return the values that conflict with the visible one."""
@@ -291,7 +273,7 @@ class Owner(Protocol):
 
     @property
     def forgets(self) -> bool:
-        """Whether tombstones may be purged, so that an insertion must not choose one as its parent."""
+        """Whether a replica of 0.8 may purge tombstones, so that an insertion must not choose one as its parent."""
 
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
         """Return the object of this type at ``path``, or None."""

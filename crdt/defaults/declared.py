@@ -27,7 +27,7 @@ from gossamer.crdt.types.handle import HANDLES
 from gossamer.crdt.types.map import Delete, MapStore, delete
 from gossamer.crdt.types.placeholders import EMPTY, stands_for
 from gossamer.crdt.types.register import RegisterStore, assign
-from gossamer.crdt.types.remove_wins_set import StrictSetStore
+from gossamer.crdt.types.remove_wins_set import PutConcealed, StrictSetStore
 
 
 class Declared(msgspec.Struct, array_like=True):
@@ -138,6 +138,12 @@ def _delete_default(doc: DocumentWriter, path: Keys) -> None:
         for raw, cell in sorted(store.removed.items())
         if any(dot & INDEX_MASK == doc.index for dot in dots_of(cell))
     ]
+    own_digests = [
+        digest
+        for store in stores
+        for digest, cell in sorted(store.concealed.items())
+        if any(dot & INDEX_MASK == doc.index for dot in dots_of(cell))
+    ]
     with doc.together():
         doc.write(Delete(as_wire(path), doc.seen(shown_at(doc, path).dots()), []))
         for kind, raw in own:
@@ -146,6 +152,8 @@ def _delete_default(doc: DocumentWriter, path: Keys) -> None:
                 handle.disable()
             else:
                 handle.discard(unpack(raw))
+        for digest in own_digests:
+            doc.write(PutConcealed(as_wire(path), digest), True)
 
 
 def _settle_without_copy(doc: DocumentWriter, path: Keys, is_local: bool) -> None:

@@ -1,8 +1,8 @@
 """The parts of a ``Document`` that do not depend on one type of value.
 
 A document is built in layers: ``tree`` finds objects by path, ``writer`` adds local writes, and ``intake`` adds the
-changes of other replicas. ``change`` and ``snapshot`` are the two forms in which state travels. ``retirement``,
-``gc_round`` and ``garbage`` keep it from growing with its history.
+changes of other replicas. ``change`` and ``snapshot`` are the two forms in which state travels. ``retirement`` closes
+logs, and ``garbage`` discards what no merge can need.
 """
 
 # A type registers its operations when it is imported, and a change from a peer may have those of any type.

@@ -122,8 +122,9 @@ class EntryEncoder:
             return True
         if isinstance(store, MapStore):
             return False
-        has_garbage = any(store.garbage()) or store.removed_count() > 0
-        return has_garbage or isinstance(store, BoundedStore) or bool(store.others(self._names) or [*store.mentions()])
+        if store.removed_count() or isinstance(store, BoundedStore):
+            return True
+        return bool(store.others(self._names) or [*store.mentions()])
 
 
 def _flags_of(body: bytes) -> int:

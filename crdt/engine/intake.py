@@ -116,8 +116,6 @@ class Intake(DocumentWriter):
             self._drop_implied_deps((change.needs,))
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._gc_round is not None:
-            self._update_gc_round(index, batch)
         hlc = self.hlc
         if stamp > hlc.now:
             if stamp <= hlc.followed_max:
@@ -186,8 +184,6 @@ class Intake(DocumentWriter):
             self._drop_implied_deps(causes)
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._gc_round is not None:
-            self._update_gc_round(index, batch)
         if latest > self.hlc.now and self.hlc.observe(latest):
             # The latest timestamp is too far ahead to be followed, but an earlier one may not be.
             for change in batch:
@@ -340,8 +336,6 @@ class Intake(DocumentWriter):
         else:
             self._news[index] = None
             self._drop_implied_deps([change.needs])
-            if self._gc_round is not None:
-                self._update_gc_round(index, (change,))
         if stamp > self.hlc.now:
             self.hlc.observe(stamp)
         if self._history is not None:
@@ -355,10 +349,9 @@ class Intake(DocumentWriter):
         Among many writers, a change then lists only the few newest changes.
         """
         deps = self._news
-        # Nothing is dropped while a leader of garbage collection waits for an answer, since it recognises one only by a
-        # direct dependency. Nor is it before the first change of a log (``_stamp`` is 0), which lists all that it has
-        # seen, including the former log of the same node.
-        if len(deps) < 2 or self._root.is_asked or not self._stamp:
+        # Nothing is dropped before the first change of a log (``_stamp`` is 0), which lists all that it has seen,
+        # including the former log of the same node.
+        if len(deps) < 2 or not self._stamp:
             return
         indices = self.actors.indices
         for needs in causes:
@@ -366,10 +359,6 @@ class Intake(DocumentWriter):
                 index = indices[actor]
                 if self._clock[index] == count:
                     deps.pop(index, None)
-
-    def _update_gc_round(self, index: int, changes: Iterable[Change]) -> None:
-        if self._gc_round is not None and not self._gc_round.on_applied(index, changes):
-            self._gc_round = None
 
     def _require_duplicate(self, change: Change, applied: int) -> None:
         """Raise ``ActorReused`` if another change is known to have been applied at this sequence number."""

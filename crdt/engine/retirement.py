@@ -1,4 +1,4 @@
-"""Closes the logs of actors that will not return, so that garbage collection need not wait for them.
+"""Closes the logs of actors that will not return, so that later changes need not list them as dependencies.
 
 Another actor retires one with an operation that names the last sequence number of its log. Of several such ends the
 highest counts, so their order does not matter. Replicas then refuse what lies beyond the end. But some may have applied
@@ -29,18 +29,12 @@ from gossamer.crdt.core.slots import Slots
 from gossamer.crdt.core.value import Value, sorted_keys
 from gossamer.crdt.types.map import MapStore
 
-# After another leader's barrier, a replica begins no round in this many calls of ``collect_garbage``. Otherwise two
-# leaders could end each other's round for ever. The pause is long enough if all replicas answer without delay.
-BACKOFF_ATTEMPTS = 2
-
 
 class Root(MapStore):
     """The top-level map of a document, with the state that ``Retire`` and ``Barrier`` change."""
 
     closed: dict[int, int] = msgspec.field(default_factory=dict)  # the end of each closed log, by actor number
-    forgets: bool = False  # whether any ``Barrier`` was seen, after which tombstones may be purged
-    is_asked: bool = False  # whether a leader waits for this replica's next change
-    backoff: int = 0  # how many attempts to lead a garbage collection this replica skips, since another leads one
+    forgets: bool = False  # whether any ``Barrier`` was seen, after which a replica of 0.8 may purge tombstones
 
     def live_keys(self) -> list[str]:
         return [key for key in super().live_keys() if not is_reserved(key)]
@@ -81,10 +75,10 @@ class Retire(Op, tag=44):
 
 
 class Barrier(Op, tag=45):
-    """A point in the causal order that changes no value. With ``asks``, each replica is to write a change after it.
+    """A point in the causal order that changes no value.
 
-    Garbage collection uses it to learn what the other replicas have seen (``garbage``). A replica that has seen any
-    barrier no longer chooses a tombstone as the parent of an insertion (``Fugue.edge``).
+    With ``asks``, a replica of 0.8 begins a round of purges, and takes any change that depends on it for an answer. So
+    while such a replica remains, none that has seen a barrier chooses a tombstone as a parent (``Fugue.edge``).
     """
 
     shows: ClassVar[bool] = False
@@ -92,9 +86,6 @@ class Barrier(Op, tag=45):
 
     def perform(self, store: Root, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         store.forgets = True
-        if self.asks:
-            store.is_asked = True
-            store.backoff = BACKOFF_ATTEMPTS
 
     def check(self, needs: Needs) -> None:
         _check_top(self)

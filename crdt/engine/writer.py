@@ -37,7 +37,6 @@ from gossamer.crdt.core.slots import Slot, copy_slot
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from gossamer.crdt.engine.digest import Digest
 from gossamer.crdt.engine.events import Conflict, Events, conflicts_under
-from gossamer.crdt.engine.gc_round import GcRound
 from gossamer.crdt.engine.history import History
 from gossamer.crdt.engine.retirement import Barrier, Retire
 from gossamer.crdt.engine.stale import Stale
@@ -55,7 +54,7 @@ class DocumentWriter(Tree):
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
-    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``.
+    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``, ``has_older_replicas``.
     """
 
     def __init__(
@@ -72,12 +71,13 @@ class DocumentWriter(Tree):
         self.is_deleting = False  # for the guard: the change that begins only deletes
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.may_pack = False  # whether one change may create many records, as ``PackedCreations``
+        # Whether a replica may still run release 0.8, which purges tombstones and knows no ``Conceal``.
+        self.has_older_replicas: Callable[[], bool] = lambda: False
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # the count of applied operations, by actor number
         self._history: History | None = History() if keep_history else None
         self._transaction: Transaction | None = None  # the outermost open one
         self._digest: Digest | None = None  # a cache, from the first call of ``digest`` on
-        self._gc_round: GcRound | None = None  # while this replica leads a round of garbage collection
         self.stale = Stale()
         self.pager = Pager(self.actors, self._clock)
         self.has_paged_maps = False
@@ -93,7 +93,6 @@ class DocumentWriter(Tree):
             self.actor = check_actor(actor)
         except ValueError as error:
             raise InvalidValue(str(error)) from None
-        self._gc_round = None  # the answers would name the former actor
         self.index = self._intern(actor)  # the number of ``actor``
         self._news: dict[int, None] = {}  # the actors that the next local change must list as dependencies
         self._add_deps([index for index, count in enumerate(self._clock) if count])
@@ -296,7 +295,7 @@ class DocumentWriter(Tree):
 
     @property
     def forgets(self) -> bool:
-        return self._root.forgets
+        return self._root.forgets and self.has_older_replicas()
 
     @property
     def retired(self) -> dict[str, int]:
@@ -323,8 +322,8 @@ class DocumentWriter(Tree):
         """Close the logs of ``actors`` on all replicas, after the last operation that this document has applied.
 
         This writes an ordinary change. Later operations of these actors are rejected with ``LogClosed``, unless another
-        replica has already applied them. ``collect_garbage`` can then discard what was kept only in case they return.
-        Their writers must continue under new actors. Nothing is written for a log that is already closed at that point.
+        replica has already applied them. Their writers must continue under new actors. Nothing is written for a log
+        that is already closed at that point.
 
         Raises ``InvalidValue`` for this document's own actor, and for an actor of which no operation was seen.
 
@@ -418,8 +417,6 @@ class DocumentWriter(Tree):
             self._names = {}
             self._refs = []
         self._clock[self.index] = change.seq + len(ops) - 1
-        if self._root.is_asked:
-            self._root.is_asked = False  # any change answers the GC leader, by depending on its barrier
         self._stamp = change.hlc
         if self._digest is not None:
             self._digest = self._digest.after((change,))

@@ -120,7 +120,7 @@ def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, want
             return
         # What concurrent writes have left hides some of the edit. A new record starts without that.
     delete_key(table, id)
-    remove_remnants(doc, key, id)
+    remove_remnants(doc, key, id, is_replaced=wanted.marks != DELETED)
     finish(write_key(table, id, wanted.content))
     mark = (TABLE_MARKS + key, RECORDS, id)
     if wanted.marks.state == "created":

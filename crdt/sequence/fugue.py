@@ -139,7 +139,8 @@ class Fugue:
         """Choose the edge for an insertion at ``index``.
 
         The new element becomes the right child of its left neighbour if that has none, and otherwise the left child of
-        the next element. With ``skips_tombstones`` its parent is never a tombstone, so that those can be purged.
+        the next element. With ``skips_tombstones`` its parent is never a tombstone, which a replica of 0.8 may purge.
+        That takes a step for each adjacent span of tombstones.
         """
         if index:
             span, offset = self.spans.find(index - 1)
@@ -440,10 +441,6 @@ class Fugue:
         """Return the elements whose values appear in this part of a visible span: the inverse of ``places``."""
         number = (span.first >> INDEX_BITS) + offset
         return [(span.first & INDEX_MASK, number, number + count - 1)]
-
-    def moved_away(self, actor: int, low: int, high: int) -> Iterable[int]:
-        """Return the numbers in this range whose values are visible elsewhere. Operations may still name those."""
-        return ()
 
     def prepare_purge(self, actor: int, low: int, high: int) -> bool:
         """Hide all of a range that is about to be purged. Returns whether that has changed the visible value."""

@@ -267,15 +267,6 @@ class MovableStore(SequenceStore):
 
     # -- purging -----------------------------------------------------------------------------------------------------
 
-    def moved_away(self, actor: int, low: int, high: int) -> Iterable[int]:
-        if not self.moved:
-            return ()
-        return [
-            element >> INDEX_BITS
-            for element in self._slots_and_moved(actor, low, high)
-            if element in self.moved and self.content_at(self.moved[element].slot) is not None
-        ]
-
     def prepare_purge(self, actor: int, low: int, high: int) -> bool:
         has_returned = False
         for slot in self._slots_and_moved(actor, low, high) if self.slots else ():

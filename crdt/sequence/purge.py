@@ -1,20 +1,24 @@
-"""Discards the tombstones of a sequence, so that its size depends on its content and not on its history.
+"""Discards elements of a sequence together with their tombstones.
 
-A tombstone stays while a concurrent insertion may name it as its parent. After a ``Barrier``, a replica no longer
-chooses tombstones as parents (``Fugue.edge``). Once all replicas have answered it, their earlier insertions have
-arrived too (``engine.garbage``). So the tombstones from before the barrier will not be named again, and can be purged.
+A tombstone normally stays for good, since a concurrent insertion may name it as its parent. There are two kinds of
+purges:
 
-The children of a purged element take its place in the tree, in their order. They then sort by the actor of that element
-(``Fugue.sorts_as``), so that a later sibling lands on the same side of them on all replicas, before or after the purge.
-The actor suffices as a key: a later sibling either has another actor, or is newer than all that this one put there.
+**The delete of a record** purges all that its author had seen in each of its lists and texts. An element that survives
+was inserted concurrently. If its parent is purged, it is an *orphan*, and moves to the root, whether it arrives before
+the purge or after it. The children of the root are sorted by their ids. So the result depends only on the set of purged
+elements, and any number of these purges commute.
 
-A writer that no replica knew of was not asked, and may have inserted at a purged element. Such an orphan moves to the
-root, whether it arrives before the purge or after it. It is misplaced, but equally so on all replicas. To recognise
-orphans, a purge lists how much its author had seen of each actor that has children there.
+**Release 0.8** purged single tombstones, once the writers that it knew had answered a ``Barrier``. Stored logs have
+such purges, and members of 0.8 still write them. They list how much their author had seen of each actor that has
+children there. Any other child is an orphan. The known children take the place of the purged element, in their order.
+They then sort by the actor of that element (``Fugue.sorts_as``), so that a later sibling lands on the same side of them
+on all replicas. The actor suffices as a key: a later sibling either has another actor, or is newer than all that this
+one put there.
 
-A dishonest author may not have asked at all. So a purge removes all that it names, even visible elements. Two
-concurrent purges do not commute, since the first discards the elements by which the second would find its orphans.
-Replicas that differ for that reason detect it by their fingerprints (``engine.fingerprint``).
+A purge of the second kind may not commute with a concurrent one, which discards the elements by which it would find
+its orphans. Replicas that differ for that reason detect it by their fingerprints (``engine.fingerprint``).
+
+A purge removes all that it names, even elements that are visible.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from typing import Any, ClassVar, TypeAlias
 from gossamer.crdt.core.causal import Needs, check_limits, read_limits
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from gossamer.crdt.sequence.author import Author, Range
-from gossamer.crdt.sequence.edits import Erase, merge_adjacent
+from gossamer.crdt.sequence.edits import Erase
 from gossamer.crdt.sequence.fugue import RIGHT, ROOT, Edge, Fugue, children_by_edge, in_order
 from gossamer.crdt.sequence.span import Element, Span, as_list
 from gossamer.crdt.sequence.spans import SPAN_LONG, Spans
@@ -69,51 +73,6 @@ class Purge(Erase):
     def check(self, needs: Needs) -> None:
         super().check(needs)
         check_limits(self.known, needs)
-
-
-# -- preparing a purge -----------------------------------------------------------------------------------------------
-
-
-def purgeable(store: Fugue, ranges: Iterable[Range]) -> list[Range]:
-    """Return the tombstones in the sorted ``ranges``, except those whose values were only moved."""
-    found: list[Range] = []
-    for actor, low, high in ranges:
-        for span, begin, end in store.spans_among(actor, low, high):
-            if span.live:
-                continue
-            for kept in (*store.moved_away(actor, begin, end), end + 1):
-                if begin < kept:
-                    found.append((actor, begin, kept - 1))
-                begin = kept + 1
-    return merge_adjacent(found)
-
-
-def known_children(store: Fugue, ranges: list[Range]) -> dict[int, int]:
-    """Return the latest insertion of each actor that has a surviving child of an element in ``ranges``."""
-    bounds_by_actor: dict[int, list[tuple[int, int]]] = {}
-    for actor, low, high in sorted(ranges):
-        bounds_by_actor.setdefault(actor, []).append((high, low))
-
-    def is_purged(element: Element) -> bool:
-        bounds = bounds_by_actor.get(element & INDEX_MASK, ())
-        number = element >> INDEX_BITS
-        at = bisect_left(bounds, (number, 0))
-        if at == len(bounds):
-            return False
-        _, low = bounds[at]
-        return low <= number
-
-    actors: dict[int, None] = {}
-    for actor, low, high in ranges:
-        for span, _, end in store.spans_among(actor, low, high):
-            for edge in _edges_of(span):
-                if is_purged(edge >> 1):
-                    for child in store.children(edge):
-                        if not is_purged(child):
-                            actors[child & INDEX_MASK] = None
-            if end + 1 < (span.first >> INDEX_BITS) + span.size:
-                actors[actor] = None  # the rest of the span is a child too
-    return {actor: store.authors[actor].last for actor in actors}
 
 
 # -- applying it -----------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""The CRDT state of a text or list: adds deletion, undo, snapshots and garbage collection to the ``fugue`` tree."""
+"""The CRDT state of a text or list: adds deletion, undo, snapshots and purges to the ``fugue`` tree."""
 
 from __future__ import annotations
 
@@ -6,17 +6,15 @@ from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, TypeAlias
 
 from gossamer.crdt.core.actors import ActorTable
-from gossamer.crdt.core.causal import Clock, Op, Owner, Ranks, Rows, Seen, Store, Thaw, more_limits
+from gossamer.crdt.core.causal import Clock, Op, Owner, Ranks, Rows, Seen, Store, Thaw
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from gossamer.crdt.core.path import Path
 from gossamer.crdt.sequence import columns
 from gossamer.crdt.sequence.author import Range
-from gossamer.crdt.sequence.edits import RANGES_MAX, Erase, write_targets
+from gossamer.crdt.sequence.edits import Erase, write_targets
 from gossamer.crdt.sequence.fugue import Fugue
-from gossamer.crdt.sequence.purge import Purge, finish_renumbering, known_children, purgeable
+from gossamer.crdt.sequence.purge import Purge, finish_renumbering
 from gossamer.crdt.sequence.union import align_purges, unite
-
-PURGED_MAX = 128  # ranges in one purge, which then takes a few milliseconds
 
 # The sequence number and offset of a range's first element, and of its last. Unlike numbers, these never change.
 Edges: TypeAlias = tuple[int, int, int, int]
@@ -125,26 +123,9 @@ class SequenceStore(Fugue, Store):
         unite(self, other)
         self.pack()
 
-    # -- garbage collection ------------------------------------------------------------------------------------------
+    # -- purging -----------------------------------------------------------------------------------------------------
 
-    def garbage(self) -> Iterator[Any]:
-        # The parts have edges and not numbers, since the sequence may be renumbered before they are purged.
-        found: list[tuple[int, Edges]] = []
-        for actor, block in self.spans.by_actor().items():
-            tombstones = [(span.first >> INDEX_BITS, span.size) for span in block if not span.live]
-            ranges = purgeable(self, [(actor, start, start + size - 1) for start, size in tombstones])
-            found += [(actor, self.edges(actor, low, high)) for _, low, high in ranges]
-            while len(found) >= PURGED_MAX:
-                yield found[:PURGED_MAX]
-                del found[:PURGED_MAX]
-            if len(block) >= PURGED_MAX:
-                yield None
-        yield found
-
-    def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        ranges = purgeable(self, sorted(self.between(actor, edges) for actor, edges in found if actor in self.authors))
-        del ranges[RANGES_MAX:]  # elements that are visible again can split the ranges. The next round finds the rest
-        if ranges:
-            targets = write_targets(self, ranges, doc)
-            known = more_limits(known_children(self, ranges), doc)
-            yield self._purge(path, targets, known), sum(high - low + 1 for _, low, high in ranges)
+    def purge_all(self, path: Path, doc: Owner) -> Op:
+        """Return the next operation of ``doc``, which discards all present elements. ``purge`` has its laws."""
+        ranges = [(actor, 1, self.authors[actor].count) for actor in doc.actors.ordered(self.authors)]
+        return self._purge(path, write_targets(self, ranges, doc), [])

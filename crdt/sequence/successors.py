@@ -1,4 +1,4 @@
-"""Records the elements that follow a cursor, so that it keeps its position if its own element is garbage-collected.
+"""Records the elements that follow a cursor, so that it keeps its position if its own element is purged.
 
 The cursor carries their names, so the sequence keeps nothing for it, and it works on any replica at any later time.
 """

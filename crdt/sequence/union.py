@@ -71,13 +71,17 @@ def _repeat_purge(store: Fugue, ranges: list[Range], model: Fugue, model_clock: 
 
     A surviving child moves to the root as an orphan (see ``purge``) if ``model`` has not seen it, or has moved it.
     """
+    # A child of the purged element's own actor is at the root of ``model`` either as an orphan, or in the place of its
+    # parent. Orphans are sorted there. If all siblings are, moving it as an orphan is right in both cases.
+    keys = [model.seniority(first) for first in model.children(ROOT)]
+    is_root_sorted = keys == sorted(keys)
 
     def is_orphan(span: Span, keeps_actor: bool) -> bool:
         actor, seq, offset = store.id_of(span.first)
         if seq > _count_in(model_clock, actor):
             return True
         element = model.element(actor, seq, offset)
-        if keeps_actor or not element:
+        if not element or (keeps_actor and not is_root_sorted):
             return False
         counterpart, offset_in_span = model.span(element)
         return not offset_in_span and counterpart.parent == ROOT and element not in model.sorts_as

@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import filterfalse
 
-from gossamer.crdt.core.blocks import LIVE, position_of
+from gossamer.crdt.core.blocks import LIVE, NOTABLE, position_of
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.hlc import LOGICAL_BITS
 from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
@@ -94,7 +94,8 @@ def _stored_below(paged: Paged, end: str) -> Iterator[str]:
     for length in range(longest + 1):
         lowest = position_of("\0" * length)
         header = lowest[: len(lowest) - length]
-        yield from paged.stored_keys(header, header + end.encode(), LIVE)
+        for flag, without in ((LIVE, 0), (NOTABLE, LIVE)):  # the second finds the ids that have only emptied lists
+            yield from paged.stored_keys(header, header + end.encode(), flag, without)
 
 
 def remove_records(doc: DocumentWriter, key: str, ids: list[str]) -> int:

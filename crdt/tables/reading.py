@@ -82,7 +82,7 @@ def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
     """The ids under which there may be a record, in their order. The table may change between two of them.
 
     A tombstone alone is not a record, so it is skipped without being decoded. That of a default stays, for an export.
-    The emptied lists and counters of a deleted record are skipped too. They stay until garbage is collected.
+    What a deleted record has left of its lists and counters is skipped too.
     """
     table, records, parts = maps_of(doc, key)
     runs: list[Iterable[str]] = [found.keys_in_order(only_live=True) for found in (table, parts) if found is not None]

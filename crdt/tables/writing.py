@@ -22,6 +22,7 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
+from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.tables.unfit import report_replaced_item
@@ -40,9 +41,15 @@ def delete_record(doc: DocumentWriter, key: str, id: str) -> None:
         assign(doc, (TABLE_MARKS + key, RECORDS, id), None)
 
 
-def remove_remnants(doc: DocumentWriter, key: str, id: str) -> None:
-    """Delete the record's fields, and the marks of its edits and expansions. The caller writes ``records/ID``."""
-    delete(doc, (key, id))
+def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool = False) -> None:
+    """Delete the record's fields, and the marks of its edits and expansions. The caller writes ``records/ID``.
+
+    ``is_replaced``: the caller creates the record anew. Concurrent edits are then visible, so they keep their places.
+    """
+    if is_replaced:
+        delete(doc, (key, id))
+    else:
+        purge_fields(doc, key, id)
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
     for section in ("copies", "removed"):
@@ -86,7 +93,7 @@ class RecordWriter:
         key, id = self._stored.path
         self._stored.parts.clear()
         with self._doc.together():
-            remove_remnants(self._doc, key, id)
+            remove_remnants(self._doc, key, id, is_replaced=True)
             self._edit_map((), self._shape, {}, value, {})
             self._keep_if_empty(value)
             parts = [created_part(self._doc, (key, id), path, kind) for path, kind in self._marked.items()]

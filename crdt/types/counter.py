@@ -14,9 +14,8 @@ implements these methods of ``Store``. The counter inherits most of them from ``
   the operations of both sides would give. That includes deletions: ``causal.join_dots`` returns the dots that survive.
 - ``memento``, ``restore`` and ``copy`` let a failed transaction be undone.
 
-Only a type that keeps something after a removal also needs ``is_bottom``, ``garbage`` and ``forgetting``. Only one that
-adds many operations into one number needs ``rows``. For any other type, follow ``RegisterStore``, which has all
-methods of the list in one class.
+Only a type that keeps something after a removal also needs ``is_bottom``. Only one that adds many operations into one
+number needs ``rows``. For any other type, follow ``RegisterStore``, which has all methods of the list in one class.
 """
 
 from __future__ import annotations

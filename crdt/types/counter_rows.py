@@ -4,7 +4,7 @@ A removal cannot simply delete a row, because a concurrent increment must surviv
 it records the totals that it saw as the row's baseline. Only what was added beyond the baseline counts.
 
 A row is *spent* when its baseline includes its last operation. An actor that finds its row spent begins a new one. So
-once all replicas have seen the removal, no operation will continue the old row, and garbage collection discards it.
+that actor may discard the old row. No other may: the row's own actor may not have seen the removal, and continue it.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Row(msgspec.Struct, gc=False, eq=False):
 
 
 class ForgetRows(Op):
-    """Discard spent rows. Garbage collection writes this operation."""
+    """Discard spent rows. An actor names only its own. Release 0.8 also named those of others."""
 
     shows: ClassVar[bool] = False
     rows: list[int]  # the actor and last sequence number of each, encoded by ``write_limits``
@@ -172,14 +172,9 @@ class RowStore(Store):
     def removed_count(self) -> int:
         return len(self.spent())
 
-    def garbage(self) -> list[Any]:
-        return [self.spent()]
-
-    def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        spent = self.spent()
-        rows = {index: seq for index, seq in found.items() if spent.get(index) == seq}
-        if rows:
-            yield self._forget(path, write_limits(rows, doc)), len(rows)
+    def forget_own_row(self, path: Path, doc: Owner) -> Op:
+        """Return the next operation of ``doc``, which discards its actor's row. That row must be spent."""
+        return self._forget(path, write_limits({doc.index: self.table[doc.index].last}, doc))
 
     # -- whole states ----------------------------------------------------------------------------------------------
 

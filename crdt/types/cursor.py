@@ -143,8 +143,8 @@ class Cursor:
     def index(self) -> int:
         """The current position. If the element was removed, this is where it was.
 
-        Once garbage collection has dropped the element, the cursor follows the next one that remains of those that came
-        after it when the cursor was made. If none remains, it is at the end.
+        If the element was purged, with its record or by release 0.8, the cursor follows the next one that remains of
+        those that came after it when the cursor was made. If none remains, it is at the end.
         """
         store = self._handle._doc.find(self._handle._path, self._handle._store)
         if self.name is None or store is None:

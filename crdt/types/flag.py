@@ -82,11 +82,11 @@ class FlagStore(SetStore):
 
 
 class SettleFlag(Settle, tag=41):
-    """Discard the disables that all replicas have seen."""
+    """Discard disables. Only release 0.8 and earlier write this."""
 
 
 class ConcedeFlag(Concede, tag=49):
-    """Discard the enables that lost to a disable."""
+    """Discard the enables that lost to a disable. Only release 0.8 and earlier write this."""
 
 
 @register(TurnStrict, SettleFlag, ConcedeFlag)
@@ -95,8 +95,6 @@ class StrictFlagStore(StrictSetStore):
 
     __slots__ = ()
     kind = "flag-disable-wins"
-    _settle = SettleFlag
-    _concede = ConcedeFlag
 
     def value(self, names: ActorTable) -> bool:
         return self.has(ON)

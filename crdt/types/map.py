@@ -87,8 +87,12 @@ def _has_seen_all(body: bytes | None, names: ActorTable, by: Dot, seen: Seen) ->
 def delete(doc: Owner, path: tuple[Step, ...]) -> None:
     """Delete the last key of ``path``, if it has a visible value."""
     parent = doc.find(path[:-1], MapStore)
-    if parent is None or parent.shown(path[-1]) is None:
-        return
+    if parent is not None and parent.shown(path[-1]) is not None:
+        write_delete(doc, path, parent)
+
+
+def write_delete(doc: Owner, path: tuple[Step, ...], parent: MapStore) -> None:
+    """Delete the last key of ``path``, under which ``parent`` has objects, visible or not."""
     stores = parent.at(path[-1])
     seen = doc.seen(latest(stores))
     totals = write_totals([((), store) for store in stores], doc)

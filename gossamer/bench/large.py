@@ -89,7 +89,7 @@ async def collect(alone: Node) -> Phase:
     replica = replica_of(alone)
     async with Steps() as steps, Flushes(alone.space("main")) as flushes:
         await asyncio.sleep(0.1)
-        replica.perform(clean_up(replica.state, lead=True, is_awaited=lambda actor: True, counted=()))
+        replica.perform(clean_up(replica.state))
         while replica.state.admission.is_collecting:  # noqa: ASYNC110 - no event reports it
             await asyncio.sleep(0.005)
         await asyncio.sleep(1.0)

@@ -1,6 +1,7 @@
-"""Erases deleted data from the files of a running node, for ``gossamer compact``. It changes no document.
+"""Erases deleted data from the files of a running node, for ``gossamer compact``. It changes no value.
 
-A delete is one more frame in a log. The deleted value stays in six places, which are cleared in this order:
+It first collects garbage, which takes removed elements and the ids of expired records out of the documents. A delete is
+one more frame in a log, so the deleted value still stays in six places. They are cleared in this order:
 
 1. the receipts of clients' writes, for ten minutes;
 2. earlier frames and the base, until the logs are compacted up to their heads;
@@ -59,12 +60,18 @@ class Erasure:
     """Erases for all spaces of a node, one run at a time."""
 
     def __init__(
-        self, services: Services, replicas: Mapping[str, Replica], detachment: Detachment, receipts: Receipts
+        self,
+        services: Services,
+        replicas: Mapping[str, Replica],
+        detachment: Detachment,
+        receipts: Receipts,
+        collect_garbage: Callable[[], None],
     ) -> None:
         self._services = services
         self._replicas = replicas
         self._detachment = detachment
         self._receipts = receipts
+        self._begin_collecting = collect_garbage
         self._lock = asyncio.Lock()
 
     async def run(self) -> list[str]:
@@ -72,6 +79,7 @@ class Erasure:
         async with self._lock:
             await self._remove_copies()  # the rewrite may need their space
             await self._retry_disk()
+            await self._collect_garbage()
             self._receipts.remove_all()
             for replica in self._replicas.values():
                 replica.writer.seal()
@@ -111,6 +119,14 @@ class Erasure:
         return await wait_until(is_met, POLL_S, timeout_s)
 
     # -- spaces --------------------------------------------------------------------------------------------------------
+
+    async def _collect_garbage(self) -> None:
+        def is_idle() -> bool:
+            return not any(replica.state.admission.is_collecting for replica in self._replicas.values())
+
+        await self._wait(is_idle, WORK_S)  # a collection that is running may have passed the latest deletes
+        self._begin_collecting()
+        await self._wait(is_idle, WORK_S)
 
     async def _compact(self, replica: Replica) -> list[str]:
         """Compact the logs up to their present heads. A long one takes several rounds."""

@@ -110,9 +110,7 @@ class Spaces:
             services, self.quorum, self._reports, audience.is_limited, self.holders.is_placed, self.holders.disks
         )
         self.writers = Writers(services, replicas, self.quorum, self._decisions, counted_for)
-        self._upkeep = Upkeep(
-            services, replicas, self.quorum, self._reports, self._decisions, self.holders, self.writers
-        )
+        self._upkeep = Upkeep(services, replicas, self._reports, self._decisions, self.holders, self.writers)
         self.comparisons = Comparisons(services, replicas, counted_for, audience.allows)
         self.damage = Damage(services, replicas, self.quorum)
         self.repairs = Repairs(
@@ -161,7 +159,7 @@ class Spaces:
         self.receipts: Receipts = Receipts(services.env, services.storage, self.journal, self.batch)
         self._disk_status = DiskStatus(services)
         self._detachment = Detachment(services, replicas)
-        self.erasure = Erasure(services, replicas, self._detachment, self.receipts)
+        self.erasure = Erasure(services, replicas, self._detachment, self.receipts, self._upkeep.collect_garbage)
         # Every part above needs the journal, so it exists before its listeners.
         self.journal.on_fault = self._disk_status.on_fault
         self.journal.on_recovered = self._on_recovered
@@ -177,6 +175,7 @@ class Spaces:
             count_holders=self._count_holders,
             backlog_starts=self._backlogs.starts,
             has_ended=self.writers.has_ended,
+            has_older=self.writers.has_older,
             name_of=self.quorum.name_of,
         )
 
@@ -206,7 +205,6 @@ class Spaces:
     def open(self) -> None:
         """Activate the spaces that ``read`` has loaded, and announce their logs. Raises ``StorageFault``."""
         self.quorum.load()
-        self.writers.load()
         stored = list(self._preloaded)
         # The internal spaces come first, since they record which of the others are dropped or partial.
         if DECISIONS in stored:
@@ -584,7 +582,7 @@ class Spaces:
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Notify the parts that the counted members may have changed, and that some ``came`` online."""
         self._member_count = 1 + len(self.quorum.counted())
-        self.writers.members_changed(list(came))
+        self.writers.members_changed()
         self._backlogs.members(list(came))
         self._reports.members(came)
         self.repairs.members(came)

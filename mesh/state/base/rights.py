@@ -189,7 +189,7 @@ class WriteRights:
         return is_cut and self.limit(stream, origin) > end
 
     def writes(self, key: NodeId, title: str) -> bool:
-        """Whether the node ``key`` writes to all of a space, and so takes part in its garbage collection."""
+        """Whether the node ``key`` writes to all of a space, and so may close logs and collect garbage there."""
         if key not in self.trust.invitees:
             return self.vouches(key, title)
         return self.log_prefixes(key, title) not in ([], [OWN_ENTRIES])

@@ -290,13 +290,8 @@ class Holders:
 
     # -- clean-up ----------------------------------------------------------------------------------------------------
 
-    def gc_roles(self, stream: str) -> tuple[bool, list[NodeId]] | None:
-        """Return whether this node leads the garbage collection of a partial space, and who has to answer."""
-        holding = self.holdings.get(stream)
-        return None if holding is None else (holding.keepers[:1] == [self._me], holding.listed())
-
     def clean_up(self) -> None:
-        """Retire the logs of former holders, or garbage collection would wait for them. Delete outdated entries."""
+        """Retire the logs of former holders, and delete outdated entries."""
         for stream, holding in self.holdings.items():
             replica = holding.replica
             if holding.keepers[:1] != [self._me] or replica.writer.open_transaction is not None:

@@ -1,23 +1,20 @@
-"""Schedules the background maintenance of spaces: log compaction, and garbage collection of tombstones."""
+"""Schedules the background maintenance of spaces: log compaction, closing of logs, and garbage collection."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
-from functools import partial
 from typing import Protocol
 
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.members.decisions import Decisions
-from gossamer.mesh.state.members.quorum import Quorum
 from gossamer.mesh.state.members.reports import Reports
 from gossamer.mesh.state.members.writers import Writers
 from gossamer.mesh.state.replica.compaction import checkpoints
 from gossamer.mesh.state.replica.logs import retirement
 from gossamer.mesh.state.replica.replica import Replica
 from gossamer.transport.base import SECOND, StorageFault, Timer
-from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import UpkeepCall
 
 STOP_COMPACTION_BYTES = (
@@ -30,7 +27,6 @@ class PartialSpaces(Protocol):
     """The part of ``Holders`` that maintenance uses."""
 
     def clean_up(self) -> None: ...
-    def gc_roles(self, stream: str) -> tuple[bool, list[NodeId]] | None: ...
 
 
 class Upkeep:
@@ -40,7 +36,6 @@ class Upkeep:
         self,
         services: Services,
         replicas: Mapping[str, Replica],
-        quorum: Quorum,
         reports: Reports,
         decisions: Decisions,
         holders: PartialSpaces,
@@ -48,7 +43,6 @@ class Upkeep:
     ) -> None:
         self._services = services
         self._replicas = replicas
-        self._quorum = quorum
         self._reports = reports
         self._decisions = decisions
         self._holders = holders
@@ -78,22 +72,17 @@ class Upkeep:
         self._decisions.clear_retired()
         self._holders.clean_up()
         self._writers.clean_up()
-        mesh_gc_roles = (self._quorum.leads(), self._quorum.counted())
+        self.collect_garbage()
+
+    def collect_garbage(self) -> None:
+        """Begin to collect garbage in each space that is not busy. ``is_collecting`` is true there until it is done."""
         rights = self._services.rights
         for replica in self._replicas.values():
             state = replica.state
             if replica.writer.open_transaction is not None or state.rebuild.is_stale or state.admission.is_collecting:
                 continue
-            gc_roles = self._holders.gc_roles(replica.name)  # a partial space has its own leader and members
-            lead, counted = gc_roles or mesh_gc_roles
-            is_awaited = partial(self._writers.is_awaited, replica)
-            if rights is None:
-                replica.perform(retirement.clean_up(state, lead=lead, counted=counted, is_awaited=is_awaited))
-            elif rights.writes(state.node, state.title):
-                writers = [node for node in counted if rights.writes(node, state.title)]
-                if gc_roles is None:
-                    lead = self._quorum.leads(state.title)
-                replica.perform(retirement.clean_up(state, lead=lead, counted=writers, is_awaited=is_awaited))
+            if rights is None or rights.writes(state.node, state.title):
+                replica.perform(retirement.clean_up(state))
             else:
                 replica.perform(retirement.clean_up_as_reader(state))
 

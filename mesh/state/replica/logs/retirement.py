@@ -1,4 +1,4 @@
-"""Closes the logs of writers that will not return, so that garbage collection need not wait for them.
+"""Closes the logs of writers that will not return, and runs the clean-up of a space.
 
 A log is closed by an operation in another writer's log (``crdt.engine.retirement``). A node closes a log by itself only
 if no node can write to it any more: its own former logs, those of visitors that have ended, and those whose right to
@@ -11,7 +11,7 @@ its program (``rejected_writes.py``), and the members that refuse them report th
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Sequence
 
 from gossamer.crdt import LogClosed
 from gossamer.crdt.engine.retirement import Barrier
@@ -95,18 +95,8 @@ def close(state: SpaceState, logs: Sequence[Log]) -> None:
             state.doc.retire(*(log.actor for log in logs[at : at + CLOSED_AT_ONCE]))
 
 
-def clean_up(
-    state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_awaited: Callable[[str], bool]
-) -> Actions:
-    """Close this node's former logs, and take part in garbage collection, over many turns of the event loop.
-
-    Every writer answers the requests of the leader. With ``lead``, this node makes these requests and purges.
-    """
-
-    def is_enough(answered: Collection[str]) -> bool:
-        known = {Origin.parse(actor).node for actor in answered}
-        return all(node in known or is_closed(state, node) for node in counted)
-
+def clean_up(state: SpaceState) -> Actions:
+    """Close this node's former logs, and collect garbage, over many turns of the event loop."""
     state.admission.begin_collecting()
     try:
         if state.host.restore is None or state.host.restore.has_former_writes:
@@ -116,8 +106,8 @@ def clean_up(
             actor for actor, first in state.revoked.ends.items() if first > 1 and state.seqs.get(actor, 0) == first - 1
         ]
         if ended:
-            state.doc.retire(*ended)  # else garbage collection would wait for their answers
-        for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough, is_awaited=is_awaited):
+            state.doc.retire(*ended)
+        for _ in state.doc.collect_garbage_in_steps():
             yield YieldTurn()
             yield TransactionEnd("clean_up")
             if state.rebuild.is_stale:
