@@ -20,6 +20,7 @@ from gossamer.crdt.core.path import as_steps
 from gossamer.crdt.engine.retirement import Barrier
 from gossamer.crdt.sequence.purge import Purge
 from tests import inside
+from tests.crdt.old_rounds import OldDocument
 from tests.crdt.oracle import Operation
 from tests.document_actions import ACTORS, ARGUMENTS, PATHS, Action, actions, perform, random_argument
 from tests.laws import told
@@ -140,9 +141,8 @@ class History:
                 def collect() -> list[Event]:
                     events: list[Event] = []
                     doc.on_change = lambda change: events.extend(doc.events_of(change))
-                    steps = self.paused.pop(doc, None) or doc.collect_garbage_in_steps(
-                        lead=lead, is_enough=self.is_enough
-                    )
+                    options = {"lead": lead, "is_enough": self.is_enough} if isinstance(doc, OldDocument) else {}
+                    steps = self.paused.pop(doc, None) or doc.collect_garbage_in_steps(**options)
                     if how == "collect":
                         sum(steps)
                     elif next(steps, None) is not None:
@@ -174,7 +174,7 @@ class History:
                 replica = self.replicas[at % len(self.replicas)]
                 if replica.backup:
                     replica.restored += 1
-                    replica.doc = Document.load(replica.backup, actor=replica.doc.actor, clock_ms=self.clock)
+                    replica.doc = type(replica.doc).load(replica.backup, actor=replica.doc.actor, clock_ms=self.clock)
                     replica.doc.renew(f"{replica.doc.actor[:3]}{replica.restored}")
 
     def _pair(self, source: int, to: int) -> tuple[Document, Document]:
@@ -209,8 +209,13 @@ def commands(acts: st.SearchStrategy[Any]) -> st.SearchStrategy[tuple[Any, ...]]
     )
 
 
-def run(steps: list[tuple[Any, ...]], replicas: int = 3, clock: Callable[[], int] | None = None) -> History:
-    history = History([Replica(Document(actor, clock)) for actor in ACTORS[:replicas]], clock=clock)
+def run(
+    steps: list[tuple[Any, ...]],
+    replicas: int = 3,
+    clock: Callable[[], int] | None = None,
+    document: type[Document] = Document,
+) -> History:
+    history = History([Replica(document(actor, clock)) for actor in ACTORS[:replicas]], clock=clock)
     for step in steps:
         history.step(step)
     return history

@@ -18,8 +18,8 @@ import pstats
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
-from dataclasses import replace
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import Annotated, Any
 
 from gossamer.bench import libraries, tombstones
 from gossamer.bench.editing import CONCURRENT, SEQUENTIAL, alone, sides, together, trace
@@ -38,7 +38,7 @@ from gossamer.bench.libraries import (
     spent,
 )
 from gossamer.bench.table import Line, show
-from gossamer.crdt import Document
+from gossamer.crdt import Document, Text
 
 # Each row has a field of ``Spent``, its label, the target for counters, and the target for other types.
 # A target is a multiple of pycrdt's rate, with default settings on both sides.
@@ -224,10 +224,17 @@ def fill(doc: Document, kind: str) -> None:
             doc.text("t").insert(SOMEWHERE[at], "x")
 
 
+@dataclass
+class Entry:
+    items: list[int]
+    note: Annotated[str, Text]
+
+
 def churn() -> tuple[dict[int, int], dict[int, int]]:
-    """Write, remove and collect garbage. Returns the bytes of a snapshot and of memory, after 10 and 200 rounds."""
+    """Write, remove and expire. Returns the bytes of a snapshot and of memory, after 10 and 200 rounds."""
     tracemalloc.start()
     doc = Document("a", keep_history=False)
+    entries = doc.table("entries", Entry)
     sizes = {}
     used = {}
     for turn in range(1, 201):
@@ -235,16 +242,12 @@ def churn() -> tuple[dict[int, int], dict[int, int]]:
             doc.map("m")[f"k{key}"] = turn
             doc.set("s").add(f"k{key}")
             doc.counter(f"c{key}").increment()
-            doc.list("l").append(key)
-            doc.text("t").append("word ")
+            entries[f"{turn:04} {key}"] = Entry([key], "word ")
         for key in range(50):
             doc.map("m").delete(f"k{key}")
             doc.set("s").discard(f"k{key}")
-        doc.list("l").__delitem__(slice(0, 50))
-        doc.text("t").delete(0, 250)
+        entries.expire(before=f"{turn:04}")
         if turn in (10, 200):
-            while doc.collect_garbage():
-                pass
             sizes[turn] = len(doc.snapshot())
             gc.collect()
             used[turn] = tracemalloc.get_traced_memory()[0]

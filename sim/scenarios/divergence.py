@@ -11,17 +11,15 @@ from gossamer.sim.chaos.byzantine import corrupt
 from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.node import SimNode
 from gossamer.sim.scenario import scenario
-from gossamer.sim.scenarios.retired import TENDING, hear
+from gossamer.sim.scenarios.retired import hear
 from gossamer.sim.scenarios.rights import agree, invited
 from gossamer.sim.world import World
-
-COLLECTIONS_MAX = 40  # a collection that a restart interrupts is repeated after 8
 
 
 @scenario(seeds=range(200))
 def dishonest_writers(world: World) -> None:
     """Two writers purge tombstones without agreement during a partition, and may forge snapshots. The honest nodes
-    converge, also after a restart and with a newcomer. They keep their other writes, and still collect garbage."""
+    converge, also after a restart and with a newcomer. They keep their other writes."""
     rng = world.seed.stream("dishonest writers")
     *honest, one, other = invited(world, a="admin", b="writer", reader="reader", one="writer", other="writer")
     a, b, _ = honest
@@ -50,12 +48,6 @@ def dishonest_writers(world: World) -> None:
     victim.restart()
     honest += invited(world, late="reader")
     _write(world, rng, (a, b), tokens)
-    for _ in range(COLLECTIONS_MAX):
-        world.run_for(TENDING.state.gc_interval_s)
-        removed = a.node.space().stats()["keys"]["text"]["removed"]
-        if not removed:
-            break
-    assert not removed, "garbage is not collected"
     agree(world, honest)
     for node in honest:
         assert node.node.space().value == a.node.space().value

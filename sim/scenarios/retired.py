@@ -16,11 +16,6 @@ from gossamer.sim.world import World
 Kind = TypeVar("Kind", bound=Fact)
 
 
-def kept(node: SimNode) -> int:
-    """Return the number of tombstones that a node holds."""
-    return sum(key["removed"] for key in node.node.space("main").stats()["keys"].values())
-
-
 def hear(node: SimNode, kind: type[Kind]) -> list[Kind]:
     """Return a list that collects the facts of this kind which the node reports from now on."""
     heard: list[Kind] = []
@@ -34,8 +29,7 @@ TENDING = NodeConfig(state=StateConfig(gc_interval_s=5.0, fold_frames=8, fold_by
 
 @scenario(nodes=4, seeds=range(200), config=TENDING)
 def retired_while_away(world: World) -> None:
-    """A node is retired while it is cut off and writes. The others purge their tombstones, and it returns with a new
-    log."""
+    """A node is retired while it is cut off and writes. It returns with a new log, and can write."""
     world.run_until(everybody_sees_everybody, within=10.0)
     *others, away = world.nodes
     away.node.counter("n").increment()
@@ -49,9 +43,9 @@ def retired_while_away(world: World) -> None:
         others[1].node.text("t").append("gone")
         others[1].node.text("t").delete(0, 4)
         world.run_for(20.0)
-        assert kept(others[0]) > 0  # away may still need it
         others[0].node.retire(away.node.id)
-        world.run_until(lambda world: all(kept(node) == 0 for node in others), within=60.0)
+        world.run_until(lambda world: all(node.node.space("main").retired for node in others), within=60.0)
+        world.run_for(2 * TENDING.state.gc_interval_s)  # the others clean up and compact
         check_clocks(world)
         lost = hear(away, WritesLost)
         refused = [hear(node, WritesRefused) for node in others]

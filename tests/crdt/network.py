@@ -24,20 +24,20 @@ class Network:
     """``replicas`` documents; whatever ``step`` does, each shows what the operations it has seen mean.
 
     Parcels under way are bytes: changes by themselves, frames of several, snapshots. Any may be lost, come late, come
-    twice or be overtaken. ``kinds`` at ``paths`` are what is written. ``forgetful``: all collect what removals left,
-    whoever leads, and close each other's logs.
+    twice or be overtaken. ``kinds`` at ``paths`` are what is written. ``forgetful``: all collect garbage, and close
+    each other's logs. ``document`` is the class of the replicas.
     """
 
     def __init__(
         self, rng: random.Random, kinds: Sequence[str] = ALL, paths: Sequence[tuple[str, ...]] = PATHS,
-        replicas: int = 3, *, forgetful: bool = False,
+        replicas: int = 3, *, forgetful: bool = False, document: type[Document] = Document,
     ) -> None:  # fmt: skip
         self._forgetful = forgetful
         self._rng, self._kinds, self._paths = rng, kinds, paths
         self.wall = 1
         # Half of the networks have no wall clocks: then stamps are equal more often than not.
         self._clock_ms = self._clock if rng.random() < 0.5 else None
-        docs = [Document(actor, self._clock_ms) for actor in ACTORS[:replicas]]
+        docs = [document(actor, self._clock_ms) for actor in ACTORS[:replicas]]
         self.history = History([Replica(doc) for doc in docs], clock=self._clock_ms)
         self.history.is_enough = self._is_enough
         self.flying: list[tuple[int, Any]] = []  # whom to, and bytes of a snapshot, or changes as a frame or one by one
@@ -127,7 +127,7 @@ class Network:
         """From what it had at last: it goes on under its name, without a history, and forgets what waited."""
         replica = self._rng.choice(self.history.replicas)
         actor = replica.doc.actor
-        replica.doc = Document.load(replica.doc.snapshot(), actor=actor, clock_ms=self._clock_ms)
+        replica.doc = type(replica.doc).load(replica.doc.snapshot(), actor=actor, clock_ms=self._clock_ms)
         self._began[actor] = replica.doc.clock.get(actor)
 
     def _return(self) -> None:
@@ -183,7 +183,7 @@ class Network:
         others = [doc for doc in self.docs if doc is not replica.doc and doc.end_of(doc.actor) is None]
         replica.restored += 1
         name = f"{replica.doc.actor[:3]}{replica.restored}"
-        replica.doc = Document.load(self._rng.choice(others).snapshot(), actor=name, clock_ms=self._clock_ms)
+        replica.doc = type(replica.doc).load(self._rng.choice(others).snapshot(), actor=name, clock_ms=self._clock_ms)
 
     def _tick(self) -> None:
         self.wall = max(1, self.wall + self._rng.randint(-100, 300))
@@ -252,7 +252,7 @@ class Network:
             for each in self.docs:
                 if each.overtaken:  # raises the ends of closed logs
                     before = each.clock
-                    each.collect_garbage(lead=False)
+                    each.retire(*each.overtaken)
                     self.history.changes += each.changes_since(before)
             self._begin_anew()
             for one in self.docs:

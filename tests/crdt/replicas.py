@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from gossamer.crdt import Document
+from tests.crdt.old_rounds import OldDocument
 from tests.laws import require_same
 from tests.strategies import wire
 
@@ -25,9 +26,9 @@ def tell(source: Document, *others: Document) -> None:
         each.apply(wire(source.changes_since(each.clock)))
 
 
-def known(*names: str) -> list[Document]:
+def known(*names: str, document: type[Document] = Document) -> list[Document]:
     """Documents whose actors have written and heard of each other."""
-    docs = [Document(name) for name in names]
+    docs = [document(name) for name in names]
     for doc in docs:
         doc.register("z").set(1)
     for one in docs:
@@ -35,8 +36,13 @@ def known(*names: str) -> list[Document]:
     return docs
 
 
-def collected(leader: Document, *others: Document) -> int:
-    """One round of question and answer; what makes everybody forget is told to nobody yet."""
+def known_in_0_8(*names: str) -> list[OldDocument]:
+    """Like ``known``, with documents that purge tombstones as release 0.8 did."""
+    return known(*names, document=OldDocument)
+
+
+def collected(leader: OldDocument, *others: OldDocument) -> int:
+    """One round of release 0.8; what makes everybody forget is told to nobody yet."""
     leader.collect_garbage()
     tell(leader, *others)
     for each in others:

@@ -1,4 +1,4 @@
-"""A leader purges tombstones without waiting for absent writers, whose insertions then arrive as orphans."""
+"""A leader of 0.8 purges tombstones without waiting for absent writers, whose insertions then arrive as orphans."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from gossamer.crdt import Change, Document
+from tests.crdt.old_rounds import discard_all
 from tests.crdt.replicas import apart, tell
 from tests.laws import require_sound
 
@@ -24,7 +25,7 @@ def history(rng: Random, kind: str) -> tuple[list[Change], list[bytes]]:
                 doc = leader
                 if values := getattr(leader, kind)("k"):
                     del values[rng.randrange(len(values))]
-                sum(leader.collect_garbage_in_steps(is_awaited=lambda actor: False))
+                discard_all(leader)
             case 3 | 4:
                 doc = leader
                 leader.apply(changes[: rng.randint(0, len(changes))])

@@ -15,6 +15,7 @@ from gossamer.crdt import CrdtError, Document, InvalidBytes, Map
 from gossamer.crdt.core import array_parts as module
 from gossamer.crdt.core.array_parts import decoder, runs, text_parts
 from tests import inside
+from tests.crdt.old_rounds import discard_all
 from tests.laws import state
 from tests.strategies import histories
 
@@ -169,7 +170,7 @@ def test_an_edit_of_a_long_text_copies_little_of_it(forgets):
     doc = Document.load(doc.snapshot(), "a")
     if forgets:
         doc.text("t").delete(0)
-        assert sum(doc.collect_garbage() for _ in range(3)) == 1
+        assert discard_all(doc) == 1
     text = doc.text("t")
     with largest_growth() as grown:
         text.insert(1_000_000, "yz")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import permutations, product
-
 import pytest
 
 from gossamer.crdt import Document, HistoryCut
@@ -77,57 +75,6 @@ def test_a_change_waits_for_all_that_its_author_had_seen(way):
         assert observer.value == {"n": len(independent)}
         observer.apply(wire([made[lost]]))
         assert observer.value == {"n": len(made)}
-
-
-@pytest.mark.parametrize("way", [send, singly, backwards])
-def test_tombstones_stay_until_every_writer_has_written_after_the_question(way):
-    for order in permutations(range(3)):
-        leader = Document("leader")
-        others = [Document(name) for name in ("ann", "bob", "zoe")]
-        for doc in others[:2]:
-            doc.counter("n").increment()
-            way(doc, leader)
-        leader.set("s", remove_wins=True).discard("x")
-        for doc in others:
-            way(leader, doc)
-            doc.counter("n").increment()  # it has seen all but the question
-        assert not leader.collect_garbage()
-        for doc in others:  # the last one was unknown when the round began
-            way(doc, leader)
-        for at in order:
-            assert not leader.collect_garbage()
-            way(leader, others[at])
-            others[at].collect_garbage(lead=False)
-            way(others[at], leader)
-        assert not leader.collect_garbage(is_enough=lambda answered: False)
-        assert leader.collect_garbage() == 1
-
-
-def test_a_removal_after_the_question_is_not_collected_with_the_earlier_ones():
-    for kind, remover in product(("set", "counter"), (0, 1)):
-        leader, other = docs = Document("ann"), Document("bob")
-
-        def remove(doc, key, kind=kind):
-            if kind == "set":
-                doc.set("s", remove_wins=True).discard(key)
-            else:
-                doc.counter("n").increment()
-                doc.delete("n")
-
-        other.register("r").set(1)
-        send(other, leader)
-        remove(leader, "early")
-        leader.collect_garbage()
-        send(leader, other)
-        other.collect_garbage(lead=False)
-        remove(docs[remover], "late")
-        send(other, leader)
-        assert leader.collect_garbage() == (0 if (kind, remover) == ("counter", 0) else 1)
-        if kind == "set":
-            stranger = Document("cyd")
-            stranger.set("s", remove_wins=True).add("late")
-            send(stranger, leader)
-            assert "late" not in leader.set("s", remove_wins=True)
 
 
 def test_changes_that_came_in_a_snapshot_are_never_skipped_silently():

@@ -1,20 +1,28 @@
-"""Objects made and removed without end: a document costs no more room for it."""
+"""Objects without tombstones, and records that expire, are made and removed without end: a document does not grow."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from typing import Any
+from dataclasses import dataclass
+from typing import Annotated, Any
 
 import pytest
 
-from gossamer.crdt import Document, HistoryCut
+from gossamer.crdt import Counter, Document, HistoryCut, Text
 from tests import inside
 from tests.laws import require_same
 from tests.strategies import wire
 
 
-def churn(doc: Document, rng: random.Random) -> None:
+@dataclass
+class Order:
+    count: Annotated[int, Counter]
+    note: Annotated[str, Text]
+    lines: list[int]
+
+
+def churn(doc: Document, rng: random.Random, number: int) -> None:
     """One round of writing over the same keys, of all types, that leaves them about as large as they were."""
     for at in range(3):
         doc.counter(f"counter{at}").increment(rng.randint(1, 9))
@@ -28,12 +36,14 @@ def churn(doc: Document, rng: random.Random) -> None:
             strict.discard(rng.randrange(20))
     (doc.flag("flag").enable if rng.random() < 0.5 else doc.flag("flag").disable)()
     (doc.flag("off", disable_wins=True).enable if rng.random() < 0.5 else doc.flag("off", disable_wins=True).disable)()
-    text, values = doc.text("text"), doc.list("list")
-    text.delete(0, len(text))
-    text.append("forty letters, of which none will be left")
-    del values[:]
-    values.extend(range(10))
-    values.move(rng.randrange(10), rng.randrange(10))
+    table = doc.table("orders", Order)
+    for id in table:
+        with table.edit(id) as order:
+            order.count += 1
+            order.note += "!"
+            order.lines.insert(0, order.lines.pop())
+    table.expire(before=f"{number - 2:04}")
+    table[f"{number:04} {doc.actor}"] = Order(1, "forty letters, of which none will be left", list(range(10)))
     doc.delete(rng.choice(("counter0", "bounded0", "m", "multi1", "set2", "strict", "off")))
 
 
@@ -70,12 +80,11 @@ def test_two_hundred_rounds_of_churn_cost_no_more_room_than_ten(loses_disks: boo
             docs[lost] = Document.load(other.snapshot(), actor=f"node-{lost}/{rng.getrandbits(32):08x}")
             other.retire(old)
         for doc in docs:
-            churn(doc, rng)
-        exchange(docs)
-        for _ in range(2):
-            for at, doc in enumerate(docs):
-                doc.collect_garbage(lead=at == 0)
+            churn(doc, rng, number)
             exchange(docs)
+        for doc in docs:
+            doc.collect_garbage()
+        exchange(docs)
         for doc in docs:
             doc.compact(doc.clock)
         if number in (10, 200):

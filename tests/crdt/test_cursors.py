@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from gossamer.crdt import Document, InvalidValue
+from tests.crdt.old_rounds import discard_all
 from tests.crdt.replicas import apart, meet
 
 
@@ -28,11 +29,8 @@ def test_a_cursor_stays_in_the_gap_after_garbage_collection(kind: str, removed: 
     ann.register("anchors").set([cursor.anchor for cursor in cursors])
     gap = rng.randrange(40)
     del handle[gap : gap + removed]
-    collected = 0
-    for _ in range(3):
-        collected += ann.collect_garbage() + bob.collect_garbage(lead=False)
-        meet(ann, bob)
-    assert collected
+    assert discard_all(ann)
+    meet(ann, bob)
     newcomer = Document.load(bob.snapshot(), "cat")
     for index, anchor in enumerate(newcomer.get("anchors")):
         expected = index if index < gap else max(gap, index - removed)

@@ -149,29 +149,6 @@ def test_a_change_names_only_the_newest_of_what_it_rests_on() -> None:
     require_same([late, writers[0]])
 
 
-def test_who_asked_is_named_also_under_newer_changes() -> None:
-    """Found while changes began to name only the newest: an answer has to name who asked (``Barrier``)."""
-    asker, other, last = docs = [Document(name) for name in ("asker", "other", "last")]
-
-    def share() -> None:
-        for each in docs:
-            for taker in docs:
-                taker.apply(each.changes_since(taker.clock))
-
-    for each in docs:
-        each.text("t").append(each.actor)
-    share()
-    asker.text("t").delete(0, 3)
-    share()
-    asker.collect_garbage(lead=True)
-    other.apply(asker.changes_since(other.clock))
-    other.counter("n").increment()
-    last.apply(asker.changes_since(last.clock))
-    last.apply(other.changes_since(last.clock))
-    last.counter("n").increment()
-    assert last.changes_since({})[-1].deps.keys() == {"asker", "other"}
-
-
 def test_what_follows_a_joined_snapshot_depends_on_it() -> None:
     a, b, c = Document("a"), Document("b"), Document("c")
     a.register("r").set("x")

@@ -10,10 +10,10 @@ import pytest
 
 from gossamer.crdt import Document, Map, TransactionOpen
 from gossamer.crdt.sequence import purge
+from tests.crdt.old_rounds import OldDocument, discard_all
 from tests.crdt.oracle import value_of
 from tests.crdt.removals import FIRST, FORGETFUL, removing
 from tests.crdt.replicas import known, tell
-from tests.crdt.test_purge import require_ordered
 from tests.laws import require_same, require_sound, state
 from tests.strategies import run, wire
 
@@ -25,7 +25,7 @@ def all_is_large():
     """Each object is a step, each range an operation, and numbers are closed up only for a snapshot."""
     with (
         mock.patch("gossamer.crdt.engine.garbage.STEP_WORK", 1),
-        mock.patch("gossamer.crdt.sequence.sequence.PURGED_MAX", 1),
+        mock.patch("tests.crdt.old_rounds.PURGED_MAX", 1),
         mock.patch("gossamer.crdt.sequence.leaf_index.BLOCK_MAX", 2),
         mock.patch.object(purge, "is_worth_renumbering", lambda store: False),
     ):
@@ -49,23 +49,23 @@ def replayed(changes):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", FORGETFUL)
 @pytest.mark.parametrize("seed", range(6))
-def test_writes_between_the_steps_of_a_collection_change_no_value(kind, seed):
+@pytest.mark.parametrize("document", [Document, OldDocument])
+def test_writes_between_the_steps_of_a_collection_change_no_value(kind, seed, document):
     with all_is_large():
-        history = run(FIRST)
+        history = run(FIRST, document=document)
         for step in in_steps(random.Random(f"{kind}/{seed}"), kind, 90):
             history.step(step)
             doc = history.docs[step[2 if step[0] in ("send", "part", "snapshot") else 1]]
             assert repr(doc.value) == repr(value_of(history.seen_by(doc)))
             require_sound(doc)
         history.settle()
-    require_ordered(history)
     require_same([replayed(history.changes), *history.docs])
 
 
 def with_newcomers(kind, seed):
     """Some write with an old copy under a name that nobody knows: on what is forgotten, too."""
     rng = random.Random(f"{kind}/{seed}")
-    history = run(FIRST)
+    history = run(FIRST, document=OldDocument)
     for step in removing(rng, kind, 120):
         history.step(step)
         if rng.random() < 0.06:
@@ -113,23 +113,20 @@ WRITES = {
 
 
 def longest_step(shape, size):
-    """Of a whole collection: at the replica that leads, or for one change at the other."""
+    """Of a whole collection: at the replica that collects, or for one change at the other."""
     ann, bob = known("ann", "bob")
     for at in range(size):
         WRITES[shape](ann, at)
     tell(ann, bob)
     made, longest = [], 0
     ann.on_change = made.append
-    for _ in range(2):
-        steps, taken = ann.collect_garbage_in_steps(), [0]
-        while taken:
-            taken.clear()
-            longest = max(longest, calls(lambda: taken.extend(islice(steps, 1))))  # noqa: B023
-        while made:
-            longest = max(longest, calls(lambda: bob.apply([made.pop(0)], events=False)))
-        bob.collect_garbage(lead=False)
-        tell(bob, ann)
-    assert not any(each["removed"] for each in bob.stats()["keys"].values())
+    steps, taken = ann.collect_garbage_in_steps(), [0]
+    while taken:
+        taken.clear()
+        longest = max(longest, calls(lambda: taken.extend(islice(steps, 1))))
+    assert len(made) == (size if shape == "counters" else 0)
+    while made:
+        longest = max(longest, calls(lambda: bob.apply([made.pop(0)], events=False)))
     require_same([ann, bob])
     return longest
 
@@ -153,7 +150,7 @@ def test_a_large_list_keeps_no_memory_for_what_it_forgot_long_ago():
             if at >= 200:
                 queue.pop(0)
             if at % 20 == 0:
-                doc.collect_garbage()
+                discard_all(doc)
     assert 5 < renumber.call_count < 15  # whenever as many were forgotten as are left
 
 

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterator
 from gossamer.crdt import Change, Counter, Document, Map, Text
 from gossamer.crdt.core.causal import OPERATIONS
 from gossamer.crdt.types.bounded import inherit
+from gossamer.crdt.types.remove_wins_set import PutConcealed, digest_of
+from tests.crdt.old_rounds import OldDocument
 
 Step = tuple[str, Callable[[Document], object], str]
 
@@ -97,6 +99,11 @@ HOUSEKEEPING = [
     "93000191932ba571756f7461920020",
     "930001919328a662617272656492000b",
 ]
+CONCEALED = ["930001919332a173920001", "930001919333a173c412c4104a9e6f9b8d43f6ad008f8c291929dee2"]
+CONCEALED_SNAPSHOT = (
+    "970291a3616e6e910390c2039193a173af7365742d72656d6f76652d77696e73939290909290909291c412c4104a9e6f9b8d"
+    "43f6ad008f8c291929dee2920003"
+)
 CONCEDED = [
     "940001919431a36f6666c401c392000291a3626f62",
     "930001919329a36f6666920002",
@@ -151,7 +158,7 @@ DIGEST = "155abeaee69a960c4044c21f5b9aa385"
 
 def told() -> Document:
     """Somebody who has seen one object of most types, by "bob"."""
-    ann, bob = Document("ann"), Document("bob")
+    ann, bob = OldDocument("ann"), Document("bob")
     bob.counter("hits").increment(5)
     bob.set("tags").add("x")
     bob.set("barred", remove_wins=True).add(1)
@@ -166,7 +173,7 @@ def told() -> Document:
 
 
 def keep_house(ann: Document) -> None:
-    """All operations that forget, and what comes before them."""
+    """All operations with which release 0.8 forgets, and what comes before them."""
     ann.counter("hits").increment(2)
     ann.delete("hits")
     ann.delete("quota")
@@ -183,7 +190,7 @@ def keep_house(ann: Document) -> None:
 
 def concede() -> list[Change]:
     """What makes everybody forget a removal that beat an addition."""
-    ann, bob, made = Document("ann"), Document("bob"), list[Change]()
+    ann, bob, made = OldDocument("ann"), Document("bob"), list[Change]()
     for doc, write in ((ann, "discard"), (bob, "add")):
         getattr(doc.set("barred", remove_wins=True), write)(1)
     ann.flag("off", disable_wins=True).disable()
@@ -217,6 +224,12 @@ def test_bytes_are_what_they_were() -> None:
         assert (name, made[-1].item().hex()) == (name, item)
     conceded = concede()
     assert [change.item().hex() for change in conceded] == CONCEDED
+    concealer = Document("ann", on_change=made.append)
+    concealer.set("s", remove_wins=True).discard(1)
+    concealer.collect_garbage()
+    concealer.write(PutConcealed("s", digest_of(b"\x01")))
+    assert [change.item().hex() for change in made[-2:]] == CONCEALED
+    assert concealer.snapshot().hex() == CONCEALED_SNAPSHOT
     heir = Document("ann")
     heir.bounded_counter("q").increment(4)
     heir.renew("bob")

@@ -1,4 +1,4 @@
-"""What removals leave behind goes once everybody has answered, and nothing else goes."""
+"""Garbage collection changes no value, and neither do the purges that release 0.8 has written."""
 
 from __future__ import annotations
 
@@ -8,20 +8,22 @@ import pytest
 
 from gossamer.crdt import Document
 from tests.crdt.line_counts import lines_run
+from tests.crdt.old_rounds import OldDocument
 from tests.crdt.oracle import value_of
 from tests.crdt.removals import FIRST, FORGETFUL, removing
-from tests.crdt.replicas import collected, known, meet, tell
+from tests.crdt.replicas import collected, known_in_0_8, meet, tell
 from tests.laws import joined, require_join_laws, require_same, require_sound
 from tests.strategies import run, wire
 
 
 @pytest.mark.parametrize("kind", FORGETFUL)
 @pytest.mark.parametrize("seed", range(6))
-def test_collecting_changes_no_value_and_no_later_operation(kind: str, seed: int) -> None:
+@pytest.mark.parametrize("document", [Document, OldDocument])
+def test_collecting_changes_no_value_and_no_later_operation(kind: str, seed: int, document: type[Document]) -> None:
     """Each replica shows at all times what the definition says of the operations it has seen, whatever was forgotten by
     then; and equal clocks mean equal states, with what is kept for late returners."""
     rng = random.Random(f"{kind}/{seed}")
-    history = run(FIRST)
+    history = run(FIRST, document=document)
     for step in removing(rng, kind, 70):
         history.step(step)
         doc = history.docs[step[2 if step[0] in ("send", "part", "snapshot") else 1]]
@@ -40,7 +42,7 @@ def test_collecting_changes_no_value_and_no_later_operation(kind: str, seed: int
 @pytest.mark.parametrize("kind", FORGETFUL)
 def test_when_everybody_has_answered_nothing_is_left_of_what_was_removed(kind: str) -> None:
     for seed in range(6):
-        history = run([*FIRST, *removing(random.Random(seed), kind, 40)])
+        history = run([*FIRST, *removing(random.Random(seed), kind, 40)], document=OldDocument)
         for _ in range(6):  # who leads may have to wait for another one first
             history.step(("round", 0))
         history.settle()
@@ -57,28 +59,9 @@ def test_when_everybody_has_answered_nothing_is_left_of_what_was_removed(kind: s
 # -- named examples ----------------------------------------------------------------------------------------------------
 
 
-def test_nothing_goes_before_everybody_has_answered() -> None:
-    ann, bob = known("ann", "bob")
-    ann.set("s", remove_wins=True).add(1)
-    tell(ann, bob)
-    ann.set("s", remove_wins=True).discard(1)
-    bob.set("s", remove_wins=True).add(1)  # has not seen it, so it loses
-    bob_said = bob.changes_since(ann.clock)
-    assert ann.collect_garbage() == 0
-    ann.apply(wire(bob_said))  # was made before the question: no answer
-    assert ann.collect_garbage() == 0
-    tell(ann, bob)
-    bob.collect_garbage(lead=False)
-    tell(bob, ann)
-    assert ann.value == bob.value == {"z": 1}
-    assert ann.collect_garbage(lead=False) == 1  # and bob's addition with it, though that came after the question
-    tell(ann, bob)
-    assert ann.stats()["keys"].keys() == bob.stats()["keys"].keys() == {"z"}
-
-
 def test_an_increment_after_a_removal_is_not_taken_for_the_old_ones() -> None:
     """Its author had not forgotten the old row yet, and a removal names the totals of the new one."""
-    ann, bob, cyd = known("ann", "bob", "cyd")
+    ann, bob, cyd = known_in_0_8("ann", "bob", "cyd")
     bob.counter("n").increment(5)
     tell(bob, ann, cyd)
     ann.delete("n")
@@ -95,7 +78,7 @@ def test_an_increment_after_a_removal_is_not_taken_for_the_old_ones() -> None:
 
 
 def test_what_hangs_beside_a_forgotten_element_stays_where_it_was_put() -> None:
-    zoe, bob = known("zoe", "bob")  # at the root, bob's would be read first
+    zoe, bob = known_in_0_8("zoe", "bob")  # at the root, bob's would be read first
     zoe.text("t").append("hello")
     tell(zoe, bob)
     zoe.text("t").delete(3, 2)
@@ -110,7 +93,7 @@ def test_what_hangs_beside_a_forgotten_element_stays_where_it_was_put() -> None:
 
 def test_what_hung_on_a_removed_element_before_the_mark_holds_it_up() -> None:
     """What was put in beside it is removed meanwhile, and not everybody has seen that: nothing may move."""
-    ann, bob, cyd = known("ann", "bob", "cyd")
+    ann, bob, cyd = known_in_0_8("ann", "bob", "cyd")
     ann.text("t").append("12")
     ann.text("t").insert(1, "x")
     tell(ann, bob, cyd)
@@ -135,7 +118,7 @@ def test_what_hung_on_a_removed_element_before_the_mark_holds_it_up() -> None:
 
 def test_a_transaction_taken_back_where_the_latest_letters_were_forgotten() -> None:
     """What is left stays as long as it is (text/116 of the law above)."""
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     ann.text("t").append("ab")
     ann.text("t").append("cde")
     ann.text("t").delete(3, 2)
@@ -150,7 +133,7 @@ def test_a_transaction_taken_back_where_the_latest_letters_were_forgotten() -> N
 
 @pytest.mark.parametrize("first", ["the purge", "the newcomer"])
 def test_who_was_never_heard_of_and_knows_an_old_copy_is_the_same_for_all(first: str) -> None:
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     ann.text("t").append("abc")
     ann.list("l").extend(["x", "y"])
     tell(ann, bob)
@@ -177,7 +160,7 @@ def test_who_was_never_heard_of_and_knows_an_old_copy_is_the_same_for_all(first:
 
 @pytest.mark.parametrize("has_newcomer", [False, True])
 def test_forgetting_has_an_event_only_where_it_moves_a_newcomers_letter(has_newcomer: bool) -> None:
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     ann.map("m").text("t").append("xyz")
     cyd = Document.load(ann.snapshot(), actor="cyd")
     ann.map("m").text("t").delete(2)
@@ -194,12 +177,12 @@ def test_forgetting_has_an_event_only_where_it_moves_a_newcomers_letter(has_newc
 def test_who_was_never_heard_of_adds_what_a_removal_beat(first: str) -> None:
     """It saw the removal, but not the addition that the removal beat: where it came first, that stayed for ever, and
     showed again once the element was removed and forgotten (``set-remove-wins`` of the network, nobody asked)."""
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     for doc in (ann, bob):
         doc.set("s", remove_wins=True).discard("x")
         doc.flag("f", disable_wins=True).disable()
     copy = bob.snapshot()
-    cyd = Document.load(copy, actor="cyd")
+    cyd = OldDocument.load(copy, actor="cyd")
     ann.set("s", remove_wins=True).add("x")
     ann.flag("f", disable_wins=True).enable()
     meet(ann, bob)
@@ -226,7 +209,7 @@ def test_who_was_never_heard_of_adds_what_a_removal_beat(first: str) -> None:
 
 def test_thousands_of_places_that_a_newcomer_wrote_at_are_forgotten_at_once() -> None:
     """Each was compared with all others: 8,000 took half a minute of every node that had heard the newcomer first."""
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     ann.text("t").append("x" * 2000)
     tell(ann, bob)
     copy = ann.snapshot()
@@ -249,7 +232,7 @@ def test_thousands_of_places_that_a_newcomer_wrote_at_are_forgotten_at_once() ->
 
 def test_a_slot_that_was_forgotten_on_one_side_leaves_its_value_on_both() -> None:
     """The join with somebody who shows the value where it was moved from later."""
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     ann.list("l").extend(["a", "b", "c"])
     ann.list("l").move(0, 2)
     tell(ann, bob)
@@ -262,37 +245,3 @@ def test_a_slot_that_was_forgotten_on_one_side_leaves_its_value_on_both() -> Non
         doc = joined(one, other)
         assert doc.digest() == ann.digest() and doc.value == ann.value
         require_sound(doc)
-
-
-@pytest.mark.parametrize("hears_of", ["nobody", "its beginning", "somebody", "somebody retired"])
-def test_who_has_heard_of_nobody_keeps_removals_that_count_against_others(hears_of: str) -> None:
-    """It had nobody to ask, so it forgot at once; then somebody who had been removed was back with the first other one
-    that wrote. What nobody else can name goes all the same."""
-    ann, bob = Document("ann"), Document("bob")
-    if hears_of == "its beginning":
-        ann = Document.from_value({"begins": True}, actor="ann")
-    ann.set("staff", remove_wins=True).discard("cyd")
-    ann.flag("open", disable_wins=True).disable()
-    ann.text("t").append("x" * 1000)
-    ann.list("l").extend(range(1000))
-    ann.list("l").clear()
-    ann.text("t").delete(0, 999)
-    assert ann.collect_garbage() == 1999
-    assert ann.collect_garbage() == 0
-    bob.set("staff", remove_wins=True).add("cyd")
-    bob.flag("open", disable_wins=True).enable()
-    if hears_of.startswith("somebody"):
-        tell(bob, ann)
-        assert not ann.set("staff", remove_wins=True) and not ann.flag("open", disable_wins=True)
-        assert ann.collect_garbage() == 0  # it asks
-        if hears_of == "somebody":
-            tell(ann, bob)
-            bob.collect_garbage(lead=False)
-            tell(bob, ann)
-            assert ann.collect_garbage(lead=False) == 2
-        else:
-            ann.retire("bob")
-            assert sum(ann.collect_garbage() for _ in range(2)) == 2
-        tell(ann, bob)
-    meet(ann, bob)
-    assert not ann.set("staff", remove_wins=True) and not ann.flag("open", disable_wins=True)

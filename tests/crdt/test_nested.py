@@ -23,7 +23,8 @@ from gossamer.crdt import (
 )
 from gossamer.crdt.types.handle import HANDLES
 from tests import inside
-from tests.crdt.replicas import apart, collected, known, meet, tell
+from tests.crdt.old_rounds import discard_all
+from tests.crdt.replicas import apart, collected, known_in_0_8, meet, tell
 from tests.laws import joined, require_same, require_sound, state
 from tests.strategies import wire
 
@@ -246,7 +247,7 @@ def test_conflicts_in_objects_are_told_with_their_index() -> None:
 
 
 def test_removed_objects_are_forgotten_when_all_have_seen_it() -> None:
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     todo = ann.list("todo")
     empty = len(ann.snapshot())
     for at in range(5):
@@ -272,7 +273,7 @@ def test_removed_objects_are_forgotten_when_all_have_seen_it() -> None:
 @pytest.mark.parametrize("first", ["the purge", "the newcomer"])
 def test_who_was_never_heard_of_writes_in_an_object_that_is_forgotten(first: str) -> None:
     """It stays forgotten, whichever came first: the same for all."""
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     todo = ann.list("todo")
     todo.extend([Map, "x", Map])
     todo.map(0)["title"] = "sweep"
@@ -353,8 +354,7 @@ def test_a_write_in_what_is_forgotten_with_its_list_leaves_nothing() -> None:
     ann.map("m").list("todo").append(Map)["title"] = "sweep"
     cyd = Document.load(ann.snapshot(), actor="cyd")
     ann.map("m").list("todo").pop()
-    while ann.collect_garbage():
-        pass
+    discard_all(ann)
     assert ann.stats()["keys"] == {}
     cyd.map("m").list("todo").map(0)["done"] = True
     cyd.map("m").list("todo").map(0).counter("n").increment()

@@ -20,6 +20,7 @@ from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.transport.spool import Spool
 from tests import inside
+from tests.crdt.old_rounds import OldDocument
 from tests.laws import joined, state
 from tests.strategies import random_steps, run
 
@@ -60,7 +61,8 @@ def in_blocks(doc, disk):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_paged_document_equals_one_in_memory_after_every_step(seed):
     rng, disk, pending, rebases = Random(seed), {}, {}, 0
-    plain, paged = run([]), run([])
+    document = OldDocument if seed % 2 else Document
+    plain, paged = run([], document=document), run([], document=document)
     for doc in paged.docs:
         doc.pager.read = disk.__getitem__
     for step in steps_on_a_large_map(rng):
@@ -89,7 +91,7 @@ def test_a_paged_document_equals_one_in_memory_after_every_step(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_join_of_blocks_equals_the_join_of_whole_snapshots(seed):
-    rng, disk, history = Random(seed), {}, run([])
+    rng, disk, history = Random(seed), {}, run([], document=OldDocument if seed % 2 else Document)
     for step in steps_on_a_large_map(rng):
         history.step(step)
         if rng.random() < 0.15:

@@ -1,4 +1,4 @@
-"""Removed letters go wherever they are in the tree, and no other ever changes its place for that."""
+"""The purges of release 0.8 discard letters wherever they are in the tree, and no other changes its place."""
 
 from __future__ import annotations
 
@@ -11,39 +11,8 @@ from hypothesis import strategies as st
 
 from gossamer.crdt import Document
 from gossamer.crdt.sequence.union import Piece, lacking
-from tests.crdt.removals import FIRST, removing
-from tests.crdt.replicas import collected, known, tell
+from tests.crdt.replicas import collected, known_in_0_8, tell
 from tests.laws import joined, require_same, require_sound
-from tests.strategies import History, run
-
-
-@pytest.mark.parametrize("kind", ["list", "text"])
-def test_of_two_purges_one_author_had_seen_the_other(kind: str) -> None:
-    """The law that the join of two states rests on: everybody leads here, with questions at once and one after another;
-    none is held up for good."""
-    made = 0
-    for seed in range(12):
-        history = run([*FIRST, *leading(random.Random(f"{kind} {seed}"), kind, 60)])
-        made += len(history.purges)
-        require_ordered(history)
-    assert made > 10
-
-
-def leading(rng: random.Random, kind: str, steps: int) -> list[tuple[object, ...]]:
-    drawn: list[tuple[object, ...]] = []
-    for step in removing(rng, kind, steps):
-        drawn += [step, ("collect", rng.randrange(3), True), ("send", rng.randrange(3), rng.randrange(3), False)]
-    return drawn
-
-
-def require_ordered(history: History) -> None:
-    for one, before_one in history.purges:
-        for other, before_other in history.purges:
-            assert (
-                one.actor == other.actor
-                or one.last <= before_other.get(one.actor)
-                or other.last <= before_one.get(other.actor)
-            ), f"{one} and {other} at once"
 
 
 def pieces(kept: list[set[int]]) -> list[Piece]:
@@ -80,7 +49,7 @@ def test_what_one_side_lacks_is_found_without_counting(ours: list[set[int]], the
 def test_what_is_alive_decides_the_size(kind: str) -> None:
     """Three that put in at the end and take from the front, or anywhere, of which forty are left each time."""
     rng = random.Random(kind)
-    docs = known("node-a", "node-b", "node-c")
+    docs = known_in_0_8("node-a", "node-b", "node-c")
     sizes = []
     for turn in range(1, 601):
         doc = rng.choice(docs)
@@ -105,7 +74,7 @@ def test_what_is_alive_decides_the_size(kind: str) -> None:
 
 def test_a_late_neighbour_gets_to_the_same_side_of_what_took_the_place_of_a_removed_letter() -> None:
     """At "p" hangs kim's letter, and on that zoe's: kim's goes, and "X" comes from somebody who saw neither alive."""
-    ann, kim, max_, zoe = docs = known("ann", "kim", "max", "zoe")
+    ann, kim, max_, zoe = docs = known_in_0_8("ann", "kim", "max", "zoe")
     for doc, letter in ((ann, "p"), (kim, "d"), (zoe, "v")):
         doc.text("t").append(letter)
         tell(doc, *docs)
@@ -129,7 +98,7 @@ def test_a_late_neighbour_gets_to_the_same_side_of_what_took_the_place_of_a_remo
 
 def test_a_late_neighbour_by_the_removed_letters_own_actor_stays_behind_it_in_a_join() -> None:
     """The state brings a letter that hung on kim's; kim had not seen it, and put "X" where hers had been."""
-    ann, kim, zoe = docs = known("ann", "kim", "zoe")
+    ann, kim, zoe = docs = known_in_0_8("ann", "kim", "zoe")
     ann.text("t").append("p")
     tell(ann, *docs)
     kim.text("t").append("d")
@@ -152,7 +121,7 @@ def test_a_late_neighbour_by_the_removed_letters_own_actor_stays_behind_it_in_a_
 
 def test_where_a_moved_value_was_put_in_stays_between_forgotten_ones() -> None:
     """It hangs on one of them inside of the same run, and something that shows hangs on it."""
-    ann, bob = known("ann", "bob")
+    ann, bob = known_in_0_8("ann", "bob")
     bob.list("l").append("z")
     tell(bob, ann)
     ann.list("l").extend(["a", "b", "c"])
@@ -168,26 +137,3 @@ def test_where_a_moved_value_was_put_in_stays_between_forgotten_ones() -> None:
     require_same([ann, bob, Document.load(ann.snapshot(), actor="late")])
     require_sound(bob)
     assert bob.value["l"] == ["b", "z", "d"]
-
-
-def test_of_two_questions_at_once_the_smaller_name_is_answered_and_nothing_is_lost() -> None:
-    ann, bob = known("ann", "bob")
-    ann.text("t").append("abcdef")
-    tell(ann, bob)
-    ann.text("t").delete(1)
-    bob.text("t").delete(4)
-    ann.collect_garbage()
-    bob.collect_garbage()
-    tell(ann, bob)
-    tell(bob, ann)
-    assert bob.collect_garbage(lead=False) == 0  # gave up; that is its answer too
-    tell(bob, ann)
-    assert ann.collect_garbage(lead=False) == 1
-    tell(ann, bob)
-    for _ in range(4):
-        bob.collect_garbage()
-        tell(bob, ann)
-        ann.collect_garbage(lead=False)
-        tell(ann, bob)
-    require_same([ann, bob])
-    assert ann.value["t"] == "acdf" and ann.stats()["keys"]["t"]["removed"] == 0

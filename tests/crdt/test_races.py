@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from gossamer.crdt import Document
+from tests.crdt.old_rounds import OldDocument
 from tests.crdt.oracle import value_of
 from tests.document_actions import ACTORS, perform, random_argument
 from tests.laws import joined, require_same, state
@@ -104,7 +105,8 @@ def test_a_failed_transaction_leaves_no_trace_whatever_it_has_overwritten(kind):
 
 
 @pytest.mark.parametrize("kind", ["counter", "bounded", "set-remove-wins", "flag-disable-wins", "text", "list"])
-def test_a_write_that_races_with_garbage_collection_counts_as_without_it(kind):
+@pytest.mark.parametrize("document", [Document, OldDocument])
+def test_a_write_that_races_with_garbage_collection_counts_as_without_it(kind, document):
     write, other = ((kind, PATH, each) for each in WRITES[kind])
     removal = DELETE if kind in ("counter", "bounded") else other
     collection = [("do", 0, [removal], False), ("collect", 0, True)]
@@ -114,7 +116,7 @@ def test_a_write_that_races_with_garbage_collection_counts_as_without_it(kind):
     for at, late in product(range(len(collection) + 1), (write, removal)):
         steps = [("do", 1, [write], False), ("send", 1, 2, False), ("do", 2, [write], False)]
         steps += [("send", 2, 0, False), ("send", 2, 1, False)]
-        history = run([*steps, *collection[:at], ("do", 2, [late], False), *collection[at:]])
+        history = run([*steps, *collection[:at], ("do", 2, [late], False), *collection[at:]], document=document)
         snapshots = [doc.snapshot() for doc in history.docs]
         history.settle()
         require_same([joined(*snapshots), joined(*snapshots[::-1]), *history.docs])

@@ -10,7 +10,7 @@ import pytest
 from gossamer.crdt import Change, Document, InvalidValue, LogClosed
 from tests import inside
 from tests.crdt.removals import FORGETFUL, removing
-from tests.crdt.replicas import collected, known, tell
+from tests.crdt.replicas import known, tell
 from tests.document_actions import ACTORS
 from tests.laws import require_same, require_sound
 from tests.strategies import History, Replica, wire
@@ -49,7 +49,7 @@ def test_who_had_taken_in_more_closes_the_log_further_up() -> None:
     ann.retire("cyd")
     tell(ann, bob)
     assert (bob.overtaken, ann.overtaken) == (["cyd"], [])
-    assert bob.collect_garbage(lead=False) == 0  # raises it
+    assert bob.collect_garbage() == 0  # raises it
     tell(bob, ann)
     require_same([ann, bob])
     assert ann.retired == {"cyd": 2} and ann.value == {"n": 7, "z": 1} and bob.overtaken == []
@@ -99,25 +99,6 @@ def test_two_that_retire_each_other_part_unless_somebody_neither_closed_goes_on_
     assert ann.value["n"] == 1 + third
 
 
-def test_garbage_goes_when_who_holds_it_up_is_retired() -> None:
-    ann, bob, cyd = known("ann", "bob", "cyd")
-    for each in range(20):
-        ann.set("s", remove_wins=True).add(each)
-        ann.set("s", remove_wins=True).discard(each)
-    ann.text("t").append("gone")
-    ann.text("t").delete(0, 4)
-    before = len(ann.snapshot())
-    assert collected(ann, bob) == 0  # cyd is silent
-    ann.retire("cyd")
-    assert [collected(ann, bob) for _ in range(2)] == [24, 0]
-    assert len(ann.snapshot()) < before / 2
-    cyd.set("s", remove_wins=True).add(3)
-    with pytest.raises(LogClosed):
-        tell(cyd, ann)
-    tell(ann, bob)
-    require_same([ann, bob])
-
-
 @pytest.mark.parametrize("seed", range(2, 8))
 def test_logs_retired_while_they_are_written_end_alike_everywhere(seed: int) -> None:
     """Random writes, deliveries, retirements, collections and returns under new names; then everybody is the same."""
@@ -134,7 +115,7 @@ def test_logs_retired_while_they_are_written_end_alike_everywhere(seed: int) -> 
             attempt(history, rng, ("deliver", doc))
             if doc.index not in inside.root(doc).closed:
                 before = doc.clock
-                doc.collect_garbage(lead=False)
+                doc.collect_garbage()
                 history.changes += doc.changes_since(before)
     alive = [doc for doc in history.docs if doc.index not in inside.root(doc).closed]
     assert len(alive) == 4 and any(doc.retired for doc in alive), "a run without retirement"

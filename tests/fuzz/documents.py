@@ -12,10 +12,12 @@ from gossamer.crdt.core.array_parts import array_header
 from gossamer.crdt.core.value import check_packed, pack, unpack
 from gossamer.crdt.engine.json_values import from_json, to_json
 from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.remove_wins_set import PutConcealed, digest_of
 from gossamer.crdt.types.text import TextStore
 from gossamer.transport.codec import decode_value, encode_value
 from gossamer.transport.errors import ValueRefused
-from tests.crdt.replicas import collected, known, tell
+from tests.crdt.old_rounds import OldDocument
+from tests.crdt.replicas import collected, known_in_0_8, tell
 from tests.document_actions import Action, edit_inside, random_argument
 from tests.laws import require_same, require_sound, state
 from tests.strategies import random_steps, run
@@ -28,7 +30,7 @@ KINDS = ("bounded", "counter", "flag", "flag-disable-wins", "list", "multi", "re
 def reached() -> tuple[bytes, tuple[bytes, ...]]:
     """A state that three reached with every type, each also in a map and beside another; and what they did next."""
     rng = random.Random(11)
-    history = run([], replicas=3)
+    history = run([], replicas=3, document=OldDocument)
     for who in range(3):
         for action in (("bounded", ("bounded",), 50), *[("list", ("list",), ("insert", 0, at)) for at in range(4)],
                        *[("list", ("list",), ("object", 0, at)) for at in range(5)],
@@ -64,6 +66,10 @@ def reached() -> tuple[bytes, tuple[bytes, ...]]:
     before = history.docs[0].clock
     history.docs[0].retire("cyd")
     made_by_hand += history.docs[0].changes_since(before)
+    newer = Document.load(history.docs[0].snapshot(), actor="dan", on_change=made_by_hand.append)
+    newer.set("concealed", remove_wins=True).discard(1)
+    newer.collect_garbage()
+    newer.write(PutConcealed("concealed", digest_of(b"\x02")))
     return doc.snapshot(), tuple(each.encode() for each in made_by_hand)
 
 
@@ -251,7 +257,7 @@ def snapshots() -> list[bytes]:
 
 def forgotten(kind: str) -> bytes:
     """A state in which something stands for the author of what it hung on."""
-    docs = known("ann", "bob", "cyd")
+    docs = known_in_0_8("ann", "bob", "cyd")
     for doc in (*docs, *docs):
         handle = doc.list(kind) if kind == "list" else doc.text(kind)
         handle.insert(len(handle), "x")

@@ -7,6 +7,7 @@ from typing import Any
 
 from gossamer.crdt import Document
 from tests.crdt.network import ALL, Network
+from tests.crdt.old_rounds import OldDocument
 from tests.crdt.oracle import value_of
 from tests.document_actions import PATHS
 from tests.laws import joined, require_join_laws, require_same, require_sound, state
@@ -75,7 +76,9 @@ def forgetting(raw: bytes) -> None:
     """The same among those that collect what removals left behind, and close each other's logs."""
     rng = Drawn(raw)
     kinds = rng.choice((ALL, ("list", "list", "text", "delete"), ("text",) * 8 + ("delete",)))
-    network = Network(rng, kinds, rng.choice((PATHS, (("k",),))), forgetful=True)
+    network = Network(
+        rng, kinds, rng.choice((PATHS, (("k",),))), forgetful=True, document=rng.choice((Document, OldDocument))
+    )
     network.begin([(kind, path, ("insert", 0, 3)) for kind in ("list", "text") for path in (("k",), ("m", "x"))])
     network.run(min(STEPS_MAX, 4 + len(raw) // 6))
     network.settle()

@@ -7,6 +7,7 @@ visitor that is only down stays open, since it may still be writing on the other
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import Any
 
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.base.visitors import is_visitor
@@ -103,6 +104,33 @@ class Writers:
         if self._decisions.is_retired(node) or self._services.network.table.is_present(node):
             return False
         return node in self._left or is_visitor(str(origin))
+
+    def delays(self) -> list[dict[str, Any]]:
+        """Return rows for ``node.explain()``: the visitors that have not shut down cleanly, and left open logs."""
+        spaces: dict[NodeId, set[str]] = {}
+        for replica in self._replicas.values():
+            for origin, log in replica.logs.items():
+                is_open = log.head.seq and replica.doc.end_of(log.actor) is None
+                if is_open and is_visitor(log.actor) and self._has_vanished(origin.node):
+                    spaces.setdefault(origin.node, set()).add(replica.title)
+        return [
+            {
+                "kind": "cleanup",
+                "id": str(node),
+                "name": self._quorum.name_of(node),
+                "reason": "unclosed",
+                "spaces": sorted(titles),
+            }
+            for node, titles in sorted(spaces.items())
+        ]
+
+    def _has_vanished(self, node: NodeId) -> bool:
+        """Whether ``node`` no longer counts, and nothing will close its logs."""
+        if node == self._services.identity.id or self._quorum.is_present(node) or self._quorum.counts(node):
+            return False
+        trust = self._services.trust
+        is_revoked = trust is not None and trust.is_revoked(node)
+        return not (node in self._left or is_revoked or self._decisions.is_retired(node))
 
     # -- releases ----------------------------------------------------------------------------------------------------
 

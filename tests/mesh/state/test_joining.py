@@ -257,8 +257,8 @@ def test_garbage_of_a_large_space_is_collected_in_many_turns_while_writes_go_on(
     monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: SECOND)
     table, *peers = pair(gc_interval_s=5.0)
     for number in range(8):
-        peers[0].space().text(f"key {number}").append("abc")
-        peers[0].space().text(f"key {number}").delete(1)
+        peers[0].space().counter(f"key {number}").increment()
+        peers[0].space().delete(f"key {number}")
     peers[1].space()
     replicas, busy = [inside.replicas(each.spaces)["main"] for each in peers], 0
     for _ in range(120):
@@ -271,5 +271,5 @@ def test_garbage_of_a_large_space_is_collected_in_many_turns_while_writes_go_on(
     table.repair()
     assert busy > 10
     assert peers[0].space().digest() == peers[1].space().digest()
-    assert peers[0].space().value == {"n": 120, **{f"key {number}": "ac" for number in range(8)}}
+    assert peers[0].space().value == {"n": 120}
     assert not any(each["removed"] for replica in replicas for each in replica.doc.stats()["keys"].values())

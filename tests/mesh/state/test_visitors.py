@@ -56,12 +56,12 @@ def base_of(host: SimNode) -> Snapshot:
 
 
 def leave_garbage(host: SimNode) -> None:
-    host.node.text("note").insert(0, "kept, removed")
-    host.node.text("note").delete(4, 9)
+    host.node.counter("deleted").increment()
+    host.node.space("main").delete("deleted")
 
 
 def has_garbage(host: SimNode) -> bool:
-    return host.node.space("main").stats()["keys"]["note"]["removed"] > 0
+    return "deleted" in host.node.space("main").stats()["keys"]
 
 
 def delays(host: SimNode) -> str:
@@ -213,6 +213,7 @@ def test_a_visitor_behind_a_cut_delays_nothing_and_its_writes_count_later(world:
         world.run_until(lambda: len(home.node.members()) == 1, within=40.0)
         assert not has_garbage(home)
         assert "did not shut down cleanly" in delays(home)
+        assert f"gossamer retire {visitor.node.id}" in delays(home)
     world.run_until(lambda: visits(home) == 2 and agree(home, visitor), within=60.0)
 
 
@@ -234,23 +235,6 @@ def test_a_visitor_that_has_ended_is_soon_neither_listed_nor_dialed(world: World
     world.run_until(lambda: len(home.node.members()) == 1, within=30.0)
     candidates = [row for row in home.node.explain() if row.get("node") == node]
     assert not any(row["wanted"] or row["next_try_s"] for row in candidates)
-
-
-def test_removals_are_kept_for_an_unknown_writer_for_one_lease_over_all_restarts(world: World) -> None:
-    home, laptop = world.spawn(2, config=config(lease_s=50.0))
-    laptop.node.counter("visits").increment()
-    node = laptop.node.id
-    world.run_for(1.0)
-    laptop.stop()
-    leave_garbage(home)
-    for _ in range(3):
-        home.stop()
-        home.restart()
-        world.run_for(15.0)
-    assert has_garbage(home)
-    assert f"gossamer retire {node}" in delays(home)
-    world.run_until(lambda: not has_garbage(home), within=25.0)
-    assert not delays(home)
 
 
 @pytest.mark.parametrize("replicas", [None, 1])
