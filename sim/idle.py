@@ -31,7 +31,7 @@ RUN_IN_NS = 2 * SHORT_NS
 # The world is idle only if it has no deadline within this time. This is longer than ``CHECK_EVERY_NS``, so a check sees
 # each such deadline before it passes.
 FREE_NS = 2 * RUN_IN_NS
-# Garbage collection takes several rounds. So a long wait has several jumps, each a multiple of the idle time so far.
+# Pruning a log takes several clean-ups. So a long wait has several jumps, each a multiple of the idle time.
 JUMP_GROWTH = 4
 FIRST_JUMP_NS = 3600 * SECOND
 JUMP_NS_MAX = 365 * 86_400 * SECOND

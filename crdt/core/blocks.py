@@ -48,7 +48,7 @@ ITEM_BYTES = 200  # what a block in a cache takes in memory besides its parts
 SEPARATOR = "\ud800"  # between the keys in a cache. No key has it, since UTF-8 cannot encode a lone surrogate
 
 LIVE = 1  # the flag of an entry that has a visible value
-NOTABLE = 2  # it has garbage, a conflict or a bounded counter. Searches for those skip all other entries
+NOTABLE = 2  # it has a tombstone, a conflict or a bounded counter. Searches for those skip other entries
 NULL = 4  # it is a register whose one write is None. So a table skips the tombstones of its records
 EMPTY = 8  # the same with an empty list, as in the mark of a flat record. So a scan need not inflate the marks
 OF_VALUE = NULL | EMPTY

@@ -302,7 +302,7 @@ class Paged(MutableMapping[str, Slot]):
         return (key for key in keys if not self._is_changed(key) or self._shows(key))
 
     def notable_keys(self) -> Iterator[str]:
-        """Yield the keys that may have garbage, a conflict or a bounded counter, in the order of their positions."""
+        """Yield the keys that may have a tombstone, a conflict or a bounded counter, in the order of positions."""
         # Entries that are still encoded are rows or single writes, which are never notable.
         layers = (self.written, self.frozen)
         changed = [key for layer in layers for key, slot in layer.items() if not isinstance(slot, bytes)]

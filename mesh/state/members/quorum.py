@@ -1,4 +1,4 @@
-"""Quorum membership: which members ``confirm``, compaction and garbage collection wait for, and for how long.
+"""Quorum membership: which members ``confirm`` and compaction wait for, and for how long.
 
 A member counts until it leaves, is retired, or has been down for longer than its lease. The failure detector cannot
 decide this alone, because it does not distinguish a crash from a partition.
