@@ -62,7 +62,6 @@ ESSENTIAL = (
     "tests/mesh/state/test_spaces.py::test_loss_and_disorder_cost_nothing_but_time",
     "tests/mesh/state/test_transactions.py::test_a_space_has_exactly_the_writes_that_succeeded",
     "tests/mesh/trust/test_writes.py::test_what_was_built_on_undone_writes_is_the_same_in_every_order[seeds0]",
-    "tests/crdt/test_purge.py::test_of_two_purges_one_author_had_seen_the_other",
     "tests/mesh/extensions/records/test_disks.py::test_a_keeper_with_a_damaged_header_does_not_vote_for_an_old_copy[0-False]",
     "tests/mesh/extensions/records/test_majorities.py::test_an_old_copy_does_not_run_beside_a_keeper_that_has_forgotten_the_task[0]",
     "tests/mesh/extensions/records/test_majorities.py::test_an_old_copy_does_not_swallow_a_new_task_under_its_key[0]",

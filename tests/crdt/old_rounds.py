@@ -70,12 +70,16 @@ class OldDocument(Document):
                 self._round = None  # the snapshot may hide another leader's barrier
                 self._read = self.clock
 
+    def compact(self, stable_clock: Any) -> None:
+        self._read_changes()
+        super().compact(stable_clock)
+
     def renew(self, actor: str) -> None:
         super().renew(actor)
         self._round = None
 
     def _read_changes(self) -> None:
-        if not self._root.forgets or not self._history or self._read == self.clock:
+        if not self._root.forgets or self._read == self.clock:
             self._read = self.clock
             return
         changes = self.changes_since(self._read)

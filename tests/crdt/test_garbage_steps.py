@@ -76,7 +76,7 @@ def with_newcomers(kind, seed):
 @pytest.mark.parametrize("kind", SEQUENCES)
 def test_numbers_that_are_closed_up_late_are_the_same(kind):
     purges = 0
-    for seed in range(12):
+    for seed in range(14):
         with all_is_large():
             history = with_newcomers(kind, seed)
             history.settle()

@@ -64,7 +64,7 @@ def test_what_is_forgotten_and_whose_log_is_closed_changes_nothing_that_shows(
         happened |= network.happened
         gone += sum(isinstance(op, FORGETTING) for each in network.history.changes for op in each.ops)
     assert happened.keys() >= {"_collect", "_ask", "_retire"}
-    assert bool(gone) is (document is OldDocument or kind in ("bounded", "counter", "all"))
+    assert bool(gone) is (document is OldDocument or kind in ("bounded", "counter", "list", "all"))
 
 
 def test_halves_that_have_closed_logs_and_folded_unite_by_the_snapshot_of_an_open_log() -> None:

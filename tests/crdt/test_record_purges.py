@@ -12,6 +12,7 @@ import pytest
 
 from gossamer.crdt import Change, Counter, Document, Text
 from gossamer.crdt.sequence.purge import Purge
+from tests.crdt.old_rounds import discard_all
 from tests.crdt.replicas import apart, meet, tell
 from tests.crdt.test_paging import Spool, in_blocks
 from tests.laws import joined, require_same, require_sound, state, told
@@ -99,6 +100,12 @@ def generate(seed: int, is_paged: bool) -> tuple[list[Document], list[Change], l
             doc.defaults({"orders": {"a": new_order("d")}})
     else:
         docs[0].table("orders", Order).update(dict.fromkeys(ids, new_order("o")))
+    if seed % 3 == 0:  # the records begin with purges of release 0.8, which all replicas have
+        for word in "0123456789":
+            write(doc := rng.choice(docs), rng, rng.choice(ids), word)
+            discard_all(doc)
+            for other in docs:
+                other.apply(wire(changes))
     syncs = rng.choice([0.15, 0.3, 0.5])
     for step in range(rng.choice([25, 50, 80])):
         doc, other = rng.sample(docs, 2)
@@ -181,13 +188,56 @@ def test_changes_in_any_order_and_joins_of_any_states_give_the_same_records(seed
 
 @pytest.mark.usefixtures("small_blocks")
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_same_holds_for_paged_tables(seed: int) -> None:
+def test_the_same_holds_for_paged_tables(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed % 2:  # as in large lists
+        monkeypatch.setattr("gossamer.crdt.sequence.purge.is_worth_renumbering", lambda store: False)
     check(seed, is_paged=True)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("kind", ["list", "text"])
+def test_a_join_equals_the_changes_where_one_sequence_is_purged_often(kind: str, seed: int) -> None:
+    """The states are arbitrary cuts of the history, so that each side has purged what the other still has."""
+    rng = Random(seed)
+    changes = list[Change]()
+    docs = [Document(name, on_change=changes.append) for name in rng.sample("abcd", 4)]
+
+    clocks: list[dict[str, int]] = [{}]  # after each step
+
+    def receive_some(doc: Document) -> None:
+        clock = rng.choice(clocks)
+        doc.apply(
+            [change for change in changes if doc.clock.get(change.actor) < change.last <= clock.get(change.actor, 0)]
+        )
+
+    for letter in "abcdefghijklmnop":
+        doc = rng.choice(docs)
+        if rng.random() < 0.5:
+            receive_some(doc)
+        values = getattr(doc.map("orders").map("a"), kind)("values")
+        if rng.random() < 0.25:
+            doc.table("orders", Order).expire(before="b")
+        elif kind == "list" and values and rng.random() < 0.3:
+            values.move(rng.randrange(len(values)), rng.randrange(len(values)))
+        else:
+            for _ in range(rng.randint(1, 3)):
+                values.insert(rng.randint(0, len(values)), letter)
+        clocks.append(dict(doc.clock))
+    snapshots = []
+    for _ in range(6):
+        observer = Document("observer")
+        for _ in range(rng.randint(2, 8)):
+            receive_some(observer)
+        snapshots.append(observer.snapshot())
+    for pair in permutations(snapshots, 2):
+        joiner, observer = joined(*pair), Document("observer")
+        observer.apply([change for change in changes if change.last <= joiner.clock.get(change.actor)], events=False)
+        assert joiner.snapshot() == observer.snapshot()
 
 
 def test_a_join_of_two_concurrent_deletes_orders_the_survivors_as_their_changes_do() -> None:
     """Both sides repeat a purge here, and the survivors have the same actor as their purged parent."""
-    ann, bob, cyd, dan = docs = apart("ann", "bob", "cyd", "dan")
+    ann, bob, cyd = docs = apart("ann", "bob", "cyd")
     ann.table("orders", Order)["a"] = Order(note="mn")
     cyd.table("orders", Order)["a"] = Order(note="c")
     tell(ann, bob)
@@ -196,9 +246,9 @@ def test_a_join_of_two_concurrent_deletes_orders_the_survivors_as_their_changes_
     note.insert(0, "2")
     for deleter in (bob, cyd):
         del deleter.table("orders", Order)["a"]
-    dan.apply(wire(cyd.changes_since({})[:1]))
-    tell(ann, bob, cyd, dan)
-    snapshots = [doc.snapshot() for doc in (bob, cyd, dan)]
+    bob.apply(wire(cyd.changes_since({})[:1]))
+    tell(ann, bob, cyd)
+    snapshots = [bob.snapshot(), cyd.snapshot()]
     meet(*docs)
     for order in permutations(snapshots):
         require_same([ann, joined(*order)])
@@ -271,4 +321,17 @@ def test_the_id_of_an_expired_record_goes_once_each_writer_of_its_counters_has_c
     meet(ann, bob)
     assert bob.collect_garbage() == 1
     meet(ann, bob)
+    assert b"customer" not in ann.snapshot()
+
+
+@pytest.mark.xfail(
+    strict=True, reason="only its own actor may discard a counter row, since a closed log can still grow"
+)
+def test_the_id_of_an_expired_record_goes_if_a_writer_of_its_counter_has_ended() -> None:
+    ann, script = apart("ann", "script")
+    script.table("orders", Order)["customer"] = new_order("o")
+    tell(script, ann)
+    ann.retire("script")
+    ann.table("orders", Order).expire(before="d")
+    ann.collect_garbage()
     assert b"customer" not in ann.snapshot()

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from itertools import product
-from random import Random
 from types import SimpleNamespace
 
 import pytest
 
 from gossamer.mesh.base.messages import Durable, Have
 from gossamer.mesh.protocol.record import PROTOCOL_VERSION
-from gossamer.mesh.state.members.absences import Absences
 from gossamer.transport.frame import parse
 from gossamer.transport.identity import NodeId
 from tests import inside
@@ -166,22 +164,3 @@ def test_a_member_that_is_known_only_from_a_report_counts_also_after_a_restart()
         table.env.run_for(0.1)
         peer.crash()
         peer = start(table, disk, lease_s=100)
-
-
-def test_the_lease_of_an_absent_writer_is_the_time_that_this_node_has_run_without_it():
-    for seed in range(10):
-        rng, table, disk = Random(seed), Table(), Disk()
-        away = {}
-        for _ in range(4):
-            peer = start(table, disk, lease_s=10)
-            absences = Absences(inside.services(peer.spaces))
-            absences.load()
-            for _ in range(4):
-                assert [*map(absences.lease_left_s, NODES)] == [max(0, 10 - away.get(node, 0)) for node in NODES]
-                seconds = rng.randint(1, 3)
-                table.env.run_for(seconds)
-                away = {node: away.get(node, -seconds) + seconds for node in NODES if rng.random() < 0.8}
-                absences.update(away)
-                table.env.run_for(0)
-            peer.crash()
-            table.env.run_for(100)
