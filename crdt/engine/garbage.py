@@ -23,6 +23,8 @@ from gossamer.crdt.core.path import Step, as_wire, below
 from gossamer.crdt.core.slots import Slots
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.types.bounded import BoundedStore
+from gossamer.crdt.types.counter import CounterStore
 from gossamer.crdt.types.counter_rows import RowStore
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore
@@ -34,6 +36,8 @@ BLOCK_WORK = 32  # reading an entry of a paged map, for which a block may have t
 OPERATION_WORK = 4  # asking an object for its garbage, or writing an operation
 
 _encode = msgspec.msgpack.Encoder().encode
+# The types that can have garbage, as an encoded entry names them.
+_KINDS = [_encode(store.kind) for store in (CounterStore, BoundedStore, StrictSetStore)]
 
 
 class _Found(NamedTuple):
@@ -72,6 +76,10 @@ def _collect(doc: DocumentWriter) -> Iterator[tuple[int, int]]:
     """Yield amounts of work, each with the number of items that it has discarded."""
     if doc.overtaken:
         doc.retire(*doc.overtaken)
+    # Entries with tombstones stay for good, and an idle replica must not read them all at each call.
+    searched = (sum(doc._clock), doc.index, doc.has_older_replicas())
+    if searched == doc._searched:
+        return
     found: list[_Found] = []
     for work in _search(doc, doc._root, (), b"", found):
         yield work, 0
@@ -79,6 +87,7 @@ def _collect(doc: DocumentWriter) -> Iterator[tuple[int, int]]:
         store = doc.find(path, store_type)  # changes arrive between steps
         discarded = _discard(doc, path, store) if _has_garbage(doc, store) else 0
         yield (BLOCK_WORK if doc.has_paged_maps else OPERATION_WORK) + discarded, discarded
+    doc._searched = searched
 
 
 def _has_garbage(doc: DocumentWriter, store: Store | None) -> bool:
@@ -106,7 +115,9 @@ def _search(
         return
     if isinstance(slots, MapStore) and slots.paged is not None:
         for key in slots.notable_keys():
-            yield from _search_at(doc, slots, key, path, order, found)
+            body = slots.paged.encoded(key)
+            if body is None or any(kind in body for kind in _KINDS):  # most have only the tombstones of a sequence
+                yield from _search_at(doc, slots, key, path, order, found)
             yield BLOCK_WORK
         return
     # The keys are copied, since they may change between steps. For 300,000 that takes 20 ms, and is a step of its own.

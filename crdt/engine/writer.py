@@ -78,6 +78,7 @@ class DocumentWriter(Tree):
         self._history: History | None = History() if keep_history else None
         self._transaction: Transaction | None = None  # the outermost open one
         self._digest: Digest | None = None  # a cache, from the first call of ``digest`` on
+        self._searched: object = None  # identifies the state in which the last search for garbage began
         self.stale = Stale()
         self.pager = Pager(self.actors, self._clock)
         self.has_paged_maps = False

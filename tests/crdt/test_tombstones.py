@@ -135,3 +135,13 @@ def test_a_tombstone_survives_the_removal_of_a_default_at_its_key(collects: bool
         tell(doc, ann, bob, cyd)
     require_same([ann, bob, cyd])
     assert "eve" not in ann.set("staff", remove_wins=True)
+
+
+def test_a_document_that_has_not_changed_is_not_searched_again() -> None:
+    doc = Document("ann")
+    for number in range(200):
+        doc.text(f"note {number}").append("x")
+    doc.collect_garbage()
+    with lines_run() as lines:
+        doc.collect_garbage()
+    assert lines[0] < 200
