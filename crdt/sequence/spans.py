@@ -223,7 +223,7 @@ class Spans:
             for span in leaf.children or self._spans_of(leaf):
                 if span.first == first:
                     self._recent = span
-                    return span  # type: ignore[no-any-return]
+                    return span
         return None
 
     def span(self, element: Element) -> tuple[Span, int]:
