@@ -22,6 +22,7 @@ from gossamer.crdt.sequence.sequence import SequenceStore
 from gossamer.crdt.types.counter_rows import RowStore
 from gossamer.crdt.types.flag import ConcedeFlag, SettleFlag, StrictFlagStore
 from gossamer.crdt.types.remove_wins_set import Concede, Settle, StrictSetStore
+from tests import inside
 
 PURGED_MAX = 128  # ranges in one purge
 ASK_AGAIN = 8  # calls after which a leader repeats its barrier
@@ -53,10 +54,10 @@ class OldDocument(Document):
 
     def _drop_implied_deps(self, causes: Any) -> None:
         if not self._root.forgets:  # a leader recognises an answer only by a direct dependency
-            super()._drop_implied_deps(causes)
+            inside.drop_implied_deps(super())(causes)
 
     def _commit(self, change: Any) -> None:
-        super()._commit(change)
+        inside.commit(super())(change)
         self._read_changes()
         self._is_asked = False
 
@@ -147,7 +148,7 @@ class OldDocument(Document):
 
 def discard_all(doc: Document) -> int:
     """Discard all tombstones at once, as a leader did that waited for no other writer."""
-    return sum(discard(doc, part, list(doc._clock)) for part in list(garbage_in(doc._root)))
+    return sum(discard(doc, part, list(inside.clock(doc))) for part in list(garbage_in(inside.root(doc))))
 
 
 def garbage_in(holder: Store, above: tuple[Step, ...] = ()) -> Iterator[Part]:
@@ -182,10 +183,10 @@ def _discarding(doc: Document, path: Any, store: Store, found: Any, clock: list[
         if ranges := purgeable(store, listed)[:RANGES_MAX]:
             targets = write_targets(store, ranges, doc)
             known = more_limits(known_children(store, ranges), doc)
-            yield store._purge(path, targets, known), sum(high - low + 1 for _, low, high in ranges)
+            yield inside.purge_type(store)(path, targets, known), sum(high - low + 1 for _, low, high in ranges)
     elif isinstance(store, RowStore):
         if rows := {index: seq for index, seq in found.items() if store.spent().get(index) == seq}:
-            yield store._forget(path, write_limits(rows, doc)), len(rows)
+            yield inside.forget_type(store)(path, write_limits(rows, doc)), len(rows)
     elif isinstance(store, StrictSetStore):
         concede, settle = (ConcedeFlag, SettleFlag) if isinstance(store, StrictFlagStore) else (Concede, Settle)
         limits: dict[int, int] = {}
