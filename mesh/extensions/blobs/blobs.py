@@ -26,8 +26,8 @@ from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name
 from gossamer.mesh.extensions.blobs.confirmation import Confirmation
 from gossamer.mesh.extensions.blobs.download import Download
 from gossamer.mesh.extensions.blobs.listing import list_all
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
-from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, list_names, locate
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, tombstone
+from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, list_names, locate, without_deleted
 from gossamer.mesh.extensions.blobs.names import DELETED, LIST
 from gossamer.mesh.extensions.blobs.redundancy import Wanted
 from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
@@ -224,7 +224,7 @@ class Blobs:
         epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
         now = self._context.now_ms()
         best = found.best
-        header = tombstone(Header(BLOB, id, COPIES if best is None else best.copies, epoch), now + TOMBSTONE_MS)
+        header = tombstone(Header(BLOB, id, COPIES if best is None else best.copies, epoch))
         members = [*dict.fromkeys(placement.keepers(id, COPIES) + sorted(holders))]
         needs_disk = any(map(has_disk, [*found.answers, *members]))
         first = [each for each in members if has_disk(each) or not needs_disk]
@@ -346,9 +346,8 @@ class Blobs:
         if self._context.joining.misses_mesh():
             log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)
-        for header in headers:
-            if header.closed_ms:
-                yield BlobRef(header.id, header.head["size"], 0)
+        async for header in without_deleted(self._shard, [header for header in headers if header.closed_ms]):
+            yield BlobRef(header.id, header.head["size"], 0)
 
 
 def for_namespace(blobs: Blobs, namespace: str) -> Blobs:

@@ -130,17 +130,16 @@ class BlobsExtension(Extension):
         shard = self._shard
         if shard is None:
             return
-        from gossamer.mesh.extensions.blobs.log import is_complete, is_tombstone
+        from gossamer.mesh.extensions.blobs.log import is_complete
 
         await shard.loaded.wait()
+        # ``seq`` has the order of ``supersedes``.
+        async for header in shard.store.tombstones():  # each shows that earlier copies are not needed
+            yield StoredItem(f"blob {header.id}", 2 * header.epoch[0], until_ms=0)
         async for header in shard.store.headers():
-            name = f"blob {header.id}"
-            epoch, _ = header.epoch
-            seq = 2 * epoch + is_complete(header)  # the order of ``supersedes``
-            if is_tombstone(header):
-                yield StoredItem(name, seq, until_ms=0)  # it shows that earlier copies are not needed
-            elif is_complete(header) and header.id not in shard.store.damaged:
-                yield StoredItem(name, seq, header.until_ms, max(epoch, header.closed_ms))
+            if is_complete(header) and header.id not in shard.store.damaged:
+                epoch, _ = header.epoch
+                yield StoredItem(f"blob {header.id}", 2 * epoch + 1, header.until_ms, max(epoch, header.closed_ms))
 
     def close(self) -> None:
         if self._shard is not None:

@@ -13,8 +13,6 @@ from gossamer.mesh.base.errors import StorageFault
 from gossamer.mesh.extensions.blobs.incoming import Incoming
 from gossamer.mesh.extensions.blobs.log import (
     FIRST,
-    SLACK_MS,
-    TOMBSTONE_MS,
     chained,
     is_complete,
     is_deleted,
@@ -54,7 +52,6 @@ from gossamer.transport.identity import NodeId
 PAGE_BYTES_MAX = 250 << 10  # size of headers and entries in one message, which has at most 256 KiB
 ABANDONED_S = 600.0  # an incomplete upload is kept this long
 REORDER_S = 0.25  # a part waits this long for those that it has overtaken; then its sender has to repeat it
-TOMBSTONES_MAX = 20_000  # on one keeper, about 12 MB of memory; beyond it, the oldest are removed
 
 
 class Keeper:
@@ -66,7 +63,6 @@ class Keeper:
         self._upload_advanced = asyncio.Condition()  # notified when an upload has advanced
         self._bytes_left = 0
         self._incoming = Incoming()
-        self._pruned_ms = 0  # tombstones that expire before this time were removed because there were too many
         self.hand_overs = 0  # offers of stopping members, which rely on the copies here from then on
 
     async def ask(self, requests: list[KeeperRequest], asker: NodeId) -> list[Answer]:
@@ -95,7 +91,7 @@ class Keeper:
             if header is not None and (lacks(known, version(header)) or hand_overs not in (None, self.hand_overs)):
                 return False
             if header is not None and header.closed_ms and header.until_ms <= self._clock():
-                self._store.expire(header, self._clock())
+                self._store.expire(header)
             elif header is not None:
                 self._store.remove(header)
             return True
@@ -283,7 +279,7 @@ class Keeper:
             if self._refuses(mine, theirs, offer):
                 answer.expected.append(index)
                 answer.refused.append(index)
-            elif not self._lacks(mine, theirs):
+            elif not lacks(mine, theirs):
                 continue
             elif is_complete(mine):
                 answer.wanted.append(index)  # only its header changes
@@ -305,11 +301,6 @@ class Keeper:
         return not is_complete(mine) and not self._fits(
             theirs.id, theirs.size, 1.0 if offer.is_hand_over else HIGH_WATER
         )
-
-    def _lacks(self, mine: Header | None, theirs: Version) -> bool:
-        if mine is None and is_tombstone(theirs):
-            return theirs.until_ms > self._pruned_ms
-        return lacks(mine, theirs)
 
     def _join(self, mine: Header, theirs: Header | Append) -> None:
         if mine.closed_ms and theirs.closed_ms and is_deleted(mine, theirs):
@@ -384,13 +375,11 @@ class Keeper:
     async def _store_tombstone(self, more: Extend, mine: Header | None) -> Answer:
         """Replace the copy with the tombstone. A copy from a later put stays, and only records the delete."""
         theirs = more.header
-        now = self._clock()
         if mine is None or theirs.epoch > mine.epoch:
             await self._store.purge(theirs.id)
             self._incoming.end(theirs.id)
-            until = min(local_until(theirs, more.now_ms, now), now + TOMBSTONE_MS)
-            mine = tombstone(theirs, until)
-            self._store.put(mine, 0, 0, [FIRST])
+            mine = tombstone(theirs)
+            self._store.put(mine, 0)
         elif last_delete(theirs) > last_delete(mine):
             self._join(mine, theirs)
             self._store.put(mine, mine.seq)
@@ -399,23 +388,13 @@ class Keeper:
     # -- upkeep ------------------------------------------------------------------------------------------------------
 
     async def prune(self) -> None:
-        """Remove abandoned uploads, and tombstones that are too old or too many."""
+        """Remove abandoned uploads."""
         store = self._store
         now = asyncio.get_running_loop().time()
         async with self._upload_advanced:
-            tombstones = sorted(filter(is_tombstone, store.open()), key=lambda each: each.until_ms)
-            for at, each in enumerate(tombstones):
-                if len(tombstones) - at > TOMBSTONES_MAX:
-                    self._pruned_ms = each.until_ms + SLACK_MS
-                    store.remove(each)
-                elif each.until_ms > self._clock():
-                    break
-                else:
-                    store.expire_tombstone(each)
-            for each in store.open():
-                is_upload = not is_tombstone(each) and each.id not in store.damaged
-                if is_upload and store.used.setdefault(each.id, now) < now - ABANDONED_S:
-                    store.expire(each, self._clock())
+            for upload in store.open():
+                if upload.id not in store.damaged and store.used.setdefault(upload.id, now) < now - ABANDONED_S:
+                    store.expire(upload)
 
     async def discard(self, id: str) -> None:
         """Remove the remains of a damaged copy that is not worth a repair."""

@@ -8,6 +8,7 @@ order in which copies are compared.
 A blob is a record of an empty entry and its parts. Its id is the hash of its data, so all complete copies are equally
 good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
 removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun.
+It never expires, since a keeper may return with its copy after any time.
 
 A put that replaces a tombstone records that delete in the ``head`` of its copies. Copies from before the delete add
 nothing to them, and they become the tombstone again when they expire.
@@ -23,7 +24,6 @@ from gossamer.mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, 
 
 BLOB = "blob"  # the kind of a blob's record
 FOREVER_MS = (1 << 53) - 1
-TOMBSTONE_MS = 30 * 86_400_000  # well above the 7 days for which a member that is down is remembered
 SLACK_MS = 1000  # by which the expiry times of two copies may differ, because a message takes time
 
 Rank = tuple[bool, Epoch, int, bytes]
@@ -57,9 +57,9 @@ def is_tombstone(copy: Header | Version | None) -> bool:
     return copy is not None and not copy.closed_ms and copy.until_ms > 0
 
 
-def tombstone(blob: Header, until_ms: int) -> Header:
+def tombstone(blob: Header) -> Header:
     """The tombstone with the id and the epoch of ``blob``."""
-    return Header(blob.kind, blob.id, blob.copies, blob.epoch, seq=1, chain=FIRST.chain, until_ms=until_ms)
+    return Header(blob.kind, blob.id, blob.copies, blob.epoch, seq=1, chain=FIRST.chain, until_ms=FOREVER_MS)
 
 
 def last_delete(copy: Header | Append | None) -> int:

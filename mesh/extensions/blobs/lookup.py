@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
+from itertools import compress
 
 from msgspec.structs import replace
 
@@ -133,6 +134,25 @@ async def find_deletes(shard: Shard, ids: Sequence[str]) -> list[NodeId]:
     for start in range(0, len(ids), CHECKED_AT_ONCE):
         await asyncio.gather(*map(check, ids[start : start + CHECKED_AT_ONCE]))
     return sorted(silent)
+
+
+async def without_deleted(shard: Shard, blobs: Sequence[Header]) -> AsyncIterator[Header]:
+    """Yield those of ``blobs`` that no keeper knows to be deleted.
+
+    Members do not list their tombstones, which may far outnumber their blobs.
+    """
+    silent: set[NodeId] = set()
+
+    async def exists(blob: Header) -> bool:
+        holders = shard.placement.holders(blob.id, COPIES)
+        found = await Lookup.ask(shard, blob.id, [member for member in holders if member not in silent])
+        silent.update(found.silent)
+        return not any(is_deleted(blob, other) for other in found.headers.values()) or is_complete(found.best)
+
+    for start in range(0, len(blobs), CHECKED_AT_ONCE):
+        batch = blobs[start : start + CHECKED_AT_ONCE]
+        for blob in compress(batch, await asyncio.gather(*map(exists, batch))):
+            yield blob
 
 
 def absent_writers(context: Context) -> list[NodeId]:

@@ -1,23 +1,25 @@
 """The on-disk store for this node's blob copies. Each is a record, which is open until its upload is complete.
 
-Open records are also in memory. A change is visible at once, and is acknowledged when it is on disk. All changes that
-are made during one commit go into the next.
+Open records are also in memory. Tombstones stay for good, so they are only on disk. A change is visible at once, and is
+acknowledged when it is on disk. All changes that are made during one commit go into the next.
 
     o/ID, c/ID     an open, a closed record: its header, and its entries while they are few and small
+    d/ID           the tombstone of a deleted blob
     e/ID/SEQ       an entry of a larger one
     x/SECOND/…     closed records that may be forgotten then
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
 from gossamer.mesh.base.errors import StorageFault
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, last_delete, tombstone
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, last_delete, tombstone
 from gossamer.mesh.extensions.blobs.wire import Header, Line, Row, decode_line, decode_row, encode
 from gossamer.mesh.extensions.storage.clock_steps import KeeperClock
 from gossamer.mesh.extensions.storage.id_filter import IdFilter
@@ -30,6 +32,7 @@ LIST_MAX = 400  # closed records in one value: 64 KiB at most
 SMALL_BYTES = 1024  # size of all entries: up to that a record is one value on disk …
 SMALL_ENTRIES = 6  # … and up to this many entries, since each change rewrites all of them
 READ_MAX = 1000  # closed records whose entries stay cached after a read
+TOMBSTONES_PER_PAGE = 250  # read in one turn of the event loop
 HIGH_WATER = 0.9  # fraction of the limit: the rest is for new blobs and last copies
 
 log = logging.getLogger("gossamer.keepers")
@@ -60,7 +63,7 @@ class RecordStore:
         self._life = clock.now_ms()
         self._bytes_max = bytes_max
         self._size = 0
-        self.sizes: dict[str, int] = {}  # bytes by record
+        self.sizes: dict[str, int] = {}  # bytes by record, without tombstones
         self.used: dict[str, float] = {}  # when one was last read or written since the start, in loop time
         self._resized: set[str] = set()  # since the last commit began …
         self._committing: set[str] = set()  # … and in it
@@ -82,7 +85,10 @@ class RecordStore:
     async def load(self) -> None:
         """Load the open records from disk."""
         async for row in self._rows("o/"):
-            if row.header.id not in self._open:
+            if is_tombstone(row.header):  # formats before 7 keep them here, with an expiry
+                self._put_tombstone(tombstone(row.header))
+                self.buffer.flush()
+            elif row.header.id not in self._open:
                 self._open[row.header.id] = row.header
                 if row.lines:
                     self._small[row.header.id] = row.lines
@@ -120,7 +126,7 @@ class RecordStore:
 
     def _resize(self, id: str, header: Header | None) -> None:
         self._size -= self.sizes.pop(id, 0)
-        if header is None:
+        if header is None or is_tombstone(header):
             self.used.pop(id, None)
         else:
             self.sizes[id] = header.size
@@ -157,11 +163,20 @@ class RecordStore:
         return iter([*self._open.values()])
 
     async def headers(self) -> AsyncIterator[Header]:
-        """All records, as they are on disk, without those that are damaged."""
+        """All blobs and uploads, as they are on disk, without those that are damaged."""
         for prefix in ("o/", "c/"):
             async for row in self._rows(prefix):
                 self._correct(row.header)
                 yield row.header
+
+    async def tombstones(self, after: str = "") -> AsyncGenerator[Header, None]:
+        """The tombstones on disk whose ids follow ``after``, in their order. Damaged ones are left out."""
+        while page := self._store.page(f"d/{after}\0", "d0", TOMBSTONES_PER_PAGE):
+            for _, value in page:
+                header = decode_row(value).header
+                after = header.id
+                yield header
+            await asyncio.sleep(0)
 
     async def header(self, id: str) -> Header | None:
         """The record, or None if it is not kept here or its header is damaged."""
@@ -183,12 +198,13 @@ class RecordStore:
     async def _stored_header(self, id: str) -> Header | None:
         if (header := self._open.get(id)) is not None:
             return header
-        if self._has_all_ids and id not in self._closed_ids:
-            return None
+        may_be_closed = not self._has_all_ids or id in self._closed_ids
         try:
-            raw = await self.buffer.get(f"c/{id}")
+            raw = await self.buffer.get(f"c/{id}") if may_be_closed else None
             if raw is None and not self._is_loaded:
                 raw = await self.buffer.get(f"o/{id}")
+            if raw is None:
+                raw = await self.buffer.get(f"d/{id}")
         except StorageFault:
             self.report_damage(id)
             return None
@@ -235,7 +251,15 @@ class RecordStore:
     def put(self, header: Header, had: int, after: int = 0, lines: Sequence[Line] = ()) -> None:
         """Store ``header``, and ``lines`` after the entry ``after``. ``had`` is the previous number of entries."""
         id = header.id
+        if is_tombstone(header):
+            self._put_tombstone(header)
+            return
         known = self._small.pop(id, None) or self._small_read.pop(id, None)
+        # A closed record has at least two entries, and an open one is in memory.
+        replaces_tombstone = had == 1 and id not in self._open and self._is_loaded
+        if replaces_tombstone:
+            known = [FIRST]
+            had = 0
         small = [] if known is None else known
         if known is not None or not had:
             small = [*small[:after], *lines] if lines else small[: header.seq]
@@ -266,9 +290,16 @@ class RecordStore:
             self.buffer.set(f"c/{id}", row)
             if header.until_ms < FOREVER_MS:
                 self._ends[header.until_ms // 1000].append(id)
+        if replaces_tombstone:
+            self.buffer.set(f"d/{id}", REMOVED)
         self._changed[id] = header
         self._resized.add(id)
         self._resize(id, header)
+
+    def _put_tombstone(self, header: Header) -> None:
+        self.buffer.set(f"d/{header.id}", encode(Row(header, [FIRST])))
+        self.buffer.set(f"o/{header.id}", REMOVED)
+        self._changed[header.id] = header
 
     def replace_line(self, id: str, seq: int, line: Line) -> None:
         """Write an entry of a large record again."""
@@ -285,29 +316,21 @@ class RecordStore:
                 self.buffer.set(_key(id, seq), REMOVED)
         if header.closed_ms:
             self._remove_closed(id)
+        elif is_tombstone(header):
+            self.buffer.set(f"d/{id}", REMOVED)
         self._remove_rest(id)
 
-    def expire(self, header: Header, now_ms: int) -> None:
+    def expire(self, header: Header) -> None:
         """Remove a record whose time is over. A blob that replaced a tombstone leaves that tombstone."""
         self.remove(header)
         if number := last_delete(header):
             deleted = Header(BLOB, header.id, header.copies, (number, ""))
-            self.put(tombstone(deleted, now_ms + TOMBSTONE_MS), 0, 0, [FIRST])
+            self._put_tombstone(tombstone(deleted))
             self._on_tombstone()
-
-    def expire_tombstone(self, header: Header) -> None:
-        """Remove an expired tombstone, unless it expired only because the clock jumped."""
-        skipped_ms = self._clock.skipped_ms(header.until_ms - TOMBSTONE_MS)
-        if skipped_ms:
-            header.until_ms += skipped_ms
-            self.put(header, header.seq)
-            self.buffer.flush()
-        else:
-            self.remove(header)
 
     async def purge(self, id: str) -> None:
         """Remove a record, including the entries that a damaged header has left behind."""
-        keys = [f"c/{id}"]
+        keys = [f"c/{id}", f"d/{id}"]
         scan = self._store.scan(f"e/{id}/")
         if id in self.damaged:
             with suppress(StorageFault):
@@ -351,7 +374,7 @@ class RecordStore:
                     if self._correct(header):
                         self.put(header, header.seq)
                     else:
-                        self.expire(header, now_ms)
+                        self.expire(header)
                 self.buffer.set(key, REMOVED)
                 await self.buffer.written()
         except StorageFault:  # a sweep finds the records that a damaged list named

@@ -15,7 +15,7 @@ import msgspec
 
 from gossamer.mesh.base.errors import StorageFault
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.extensions.blobs.log import TOMBSTONE_MS, is_complete
+from gossamer.mesh.extensions.blobs.log import is_complete
 from gossamer.mesh.extensions.blobs.placement import Placement
 from gossamer.mesh.extensions.blobs.wire import Header, encode
 from gossamer.transport.identity import NodeId
@@ -71,10 +71,8 @@ class Redundancy:
         is_on_keepers = any(peer.has_disk and peer.keeping == "yes" for peer in self._placement.pool.values())
         if is_on_keepers and (held >= wanted.copies or held >= len(self.keepers())):
             return
-        # Once its tombstone has expired, a deleted blob would look like a lost one.
-        until_ms = min(wanted.until_ms, self._context.now_ms() + TOMBSTONE_MS)
         earlier = self.listed.pop(id, Wanted(0, 0))
-        self.listed[id] = Wanted(max(wanted.copies, earlier.copies), max(until_ms, earlier.until_ms))
+        self.listed[id] = Wanted(max(wanted.copies, earlier.copies), max(wanted.until_ms, earlier.until_ms))
         self._write([(self._prefix + id.encode(), encode(self.listed[id]))], [])
         if len(self.listed) > LISTED_MAX:
             self.forget([next(iter(self.listed))])

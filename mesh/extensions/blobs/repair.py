@@ -4,6 +4,8 @@ A record belongs on the first members in its rendezvous order that have it or ca
 offers it to them, and skips a member without free space. It removes its own copy only if those have confirmed theirs,
 and one of them has a better rank. Ranks are the same on all nodes, so no two nodes rely on each other, and the last
 copy stays.
+
+Tombstones are placed in the same way. Their number only grows, so each pass takes the next slice of them.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from copy import copy
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -46,6 +48,7 @@ from gossamer.transport.identity import NodeId
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
 PUSHED_AT_ONCE = 32
+TOMBSTONES_AT_ONCE = 10_000  # in one sweep, or in one round of a hand-over: 5 MB of memory
 FAILURES_MAX = 3  # failures per push: the remote copy may change meanwhile
 PAUSE_PER_RECORD_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
 RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
@@ -113,6 +116,9 @@ class Repair:
         self._backoff = Backoff(*RETRY_S, context.rng("backoff"))
         self._progress = 0  # grows with each page that is known to have arrived
         self._left: dict[str, int] = {}  # the sizes of the records that a hand-over still has to move
+        self._swept_to = ""  # the id after which the next sweep continues with the tombstones
+        self._laps_due = 0  # sweeps follow each other at once until they have reached the last tombstone this often
+        self._handed_to: str | None = ""  # the id of the last tombstone that was added to ``_left``; None after all
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -257,10 +263,35 @@ class Repair:
                 outcomes[at] = outcome
         return outcomes
 
-    async def _walks(self, wanted: Callable[[Header], int]) -> AsyncIterator[list[Walk]]:
-        """Yield the local copies in batches. ``wanted`` returns the number of members for each; 0 skips it."""
-        batch: list[Walk] = []
+    async def _tombstones_after(self, id: str) -> list[Header]:
+        """Return the next slice of the tombstones."""
+        found: list[Header] = []
+        async with aclosing(self._store.tombstones(id)) as tombstones:
+            async for header in tombstones:
+                found.append(header)
+                if len(found) == TOMBSTONES_AT_ONCE:
+                    break
+        return found
+
+    async def _next_records(self) -> AsyncIterator[Header]:
+        """Yield all blobs, and the next slice of the tombstones."""
         async for header in self._store.headers():
+            yield header
+        tombstones = await self._tombstones_after(self._swept_to)
+        if len(tombstones) == TOMBSTONES_AT_ONCE:
+            self._swept_to = tombstones[-1].id
+        else:
+            self._swept_to = ""
+            self._laps_due = max(0, self._laps_due - 1)
+        for header in tombstones:
+            yield header
+
+    async def _walks(
+        self, headers: AsyncIterator[Header], wanted: Callable[[Header], int]
+    ) -> AsyncIterator[list[Walk]]:
+        """Yield ``headers`` in batches. ``wanted`` returns the number of members for each; 0 skips it."""
+        batch: list[Walk] = []
+        async for header in headers:
             if self._is_over(header):
                 await self._keeper.drop(header)
             elif not _is_upload(header) and not self._awaits_repair(header) and (count := wanted(header)):
@@ -307,12 +338,13 @@ class Repair:
         if self._swept != self._members():
             self._swept = self._members()
             self._backoff.reset()
+            self._laps_due = 2 if self._swept_to else 1
         sweep = Sweep()
         count = 0
         self._due = math.inf
         self._redundancy.begin_count()
         try:
-            async for walks in self._walks(_copies):
+            async for walks in self._walks(self._next_records(), _copies):
                 count += len(walks)
                 self._redundancy.count(walk.header for walk in walks)
                 await self._place_and_drop(walks, sweep, lambda header: not self._is_keeper(header))
@@ -326,6 +358,8 @@ class Repair:
             self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * PAUSE_PER_RECORD_S * count))
             if sweep.is_settled:
                 self._backoff.reset()
+                if self._laps_due:
+                    self.sweep_soon()
             else:
                 self._due = min(self._due, now + self._backoff.next_s())
 
@@ -383,18 +417,34 @@ class Repair:
     async def move(self) -> Round:
         """Send each record that is left to one remaining member."""
         left = self._left
+        progress_before = self._progress
+        await self._add_tombstones()
         if not left or not self._placement.is_leaving:
             return Round(0)
-        progress_before = self._progress
         sweep = Sweep(is_hand_over=True)
-        async for walks in self._walks(lambda header: header.id in left):
+        async for walks in self._walks(self._records_left(), lambda header: 1):
             await self._place(walks, sweep)
             for walk in walks:
                 if walk.held:
                     left.pop(walk.header.id, None)
-        for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
-            del left[id]  # it has expired
+        await self._add_tombstones()
         return Round(len(left), HAND_OVER_PAUSE_S, has_progressed=self._progress > progress_before)
+
+    async def _add_tombstones(self) -> None:
+        """Add the next slice to the records that are left, once most of the previous one has moved."""
+        if self._handed_to is None or sum(size == 0 for size in self._left.values()) >= TOMBSTONES_AT_ONCE:
+            return
+        tombstones = await self._tombstones_after(self._handed_to)
+        self._left.update((header.id, 0) for header in tombstones)
+        self._handed_to = tombstones[-1].id if tombstones else None
+        self._progress += bool(tombstones)
+
+    async def _records_left(self) -> AsyncIterator[Header]:
+        for id in [*self._left]:
+            if (header := await self._store.header(id)) is not None:
+                yield copy(header)
+            elif id not in self._store.damaged:
+                del self._left[id]  # it has expired
 
     def left_behind(self) -> list[str]:
         do_all_stop = not self._placement.is_leaving and not self._placement.away
@@ -406,7 +456,7 @@ class Repair:
     async def _replicate(self) -> None:
         """Send the other copies too, after a hand-over. The remaining members repair what this misses."""
         sweep = Sweep()
-        async for walks in self._walks(_copies):
+        async for walks in self._walks(self._next_records(), _copies):
             if self._placement.is_leaving:
                 await self._place(walks, sweep)
 

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from random import Random
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import BlobNotDeleted, BlobRef, KeepersUnreachable, UnknownBlob
-from gossamer.mesh.extensions.blobs.log import BLOB, FOREVER_MS
-from gossamer.mesh.extensions.blobs.wire import Append, Create, Extend, Read
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS
+from gossamer.mesh.extensions.blobs.wire import Append, Create, Extend, Header, Read, Row, encode
 from gossamer.sim import World
 from gossamer.sim.node import SimNode
 from tests.inside import blob_shard, blob_store
@@ -145,28 +146,79 @@ def test_a_restarted_node_waits_for_the_members_on_its_disk_until_they_are_retir
         world.run(other.node.blobs.get(ref))
 
 
-def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.extensions.blobs.keeper.TOMBSTONES_MAX", 5)
-    nodes = world.spawn(3)
+@pytest.mark.parametrize("seed", range(3))
+def test_a_delete_outlasts_any_absence_and_any_change_of_keepers(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gossamer.mesh.extensions.blobs.repair.TOMBSTONES_AT_ONCE", 2, raising=False)
+    rng = Random(seed)
+    contents = [noise(number, rng.choice([40, 3000])) for number in range(5)]
+    with World(seed=seed, skip_idle=True) as world:
+        laptop, *keepers = world.spawn(rng.randint(2, 3))
+        world.run_for(5.0)
+        refs = [world.run(keepers[0].node.blobs.put(data, 3)) for data in contents]
+        laptop.crash()
+        world.run_for(10.0)
+        for ref in refs[1:]:
+            assert world.run(keepers[0].node.blobs.delete(ref))
+        for event in rng.sample(["restart", "replace", "wait"], 3):
+            if event == "restart":
+                for keeper in keepers:
+                    keeper.crash()
+                    keeper.restart()
+            elif event == "replace":
+                heirs = world.spawn(1)
+                world.run_for(0.1)
+                for keeper in keepers:
+                    keeper.stop()
+                keepers = heirs
+            world.run_for(rng.choice([35, 1000]) * DAY_S if event == "wait" else 10.0)
+        laptop.restart()
+        world.run(laptop.node.wait_for_members(1 + len(keepers)))
+        assert world.run(listed(laptop.node)) == world.run(listed(keepers[0].node)) == [str(refs[0])]
+        world.run_for(70.0)
+        assert not any(holders([laptop, *keepers], data) for data in contents[1:])
+        with pytest.raises(UnknownBlob, match="it was deleted"):
+            world.run(laptop.node.blobs.get(refs[1]))
+        again = world.run(laptop.node.blobs.put(contents[1]))
+        world.run_for(70.0)
+        assert world.run(keepers[0].node.blobs.get(again)) == contents[1]
+
+
+@pytest.mark.slow
+def test_a_delete_outlasts_any_number_of_later_ones_without_using_memory(world: World) -> None:
+    server, laptop = world.spawn(2)
     world.run_for(1.0)
-    blobs = nodes[0].node.blobs
-    refs = [str(world.run(blobs.put(noise(each)))) for each in range(12)]
-    for each in refs:
-        world.run(blobs.delete(each))
-        world.run_for(2.0)
-    world.run_for(130.0)
-    assert all({*blob_store(each.node).sizes} == {*refs[-5:]} for each in nodes)
-    for each in nodes:
-        each.skew(31 * DAY_S)
+    ref = world.run(server.node.blobs.put(DATA))
+    laptop.crash()
+    world.run(server.node.blobs.delete(ref))
+    world.run_for(2.0)
+    deletes = [
+        Extend(Header(BLOB, f"blob-{number:032}", 2, (1, ""), seq=1, until_ms=FOREVER_MS), 0, b"", [FIRST])
+        for number in range(20_001)
+    ]
+    world.run_in(server, blob_shard(server.node).keeper.ask([*deletes], server.node.id))
     world.run_for(5.0)
-    assert all({*blob_store(node.node).sizes} == {*refs[-5:]} for node in nodes), "a step of the clock takes no time"
-    for node in nodes:
-        node.kill()
-        node.skew(62 * DAY_S)
-    for node in nodes:
-        node.restart()
-    world.run_for(5.0)
-    assert not any(blob_store(node.node).sizes for node in nodes)
+    assert not blob_store(server.node).sizes
+    assert not [*blob_store(server.node).open()]
+    laptop.restart()
+    world.run_until(lambda: not holders([laptop], DATA), within=60.0)
+
+
+def test_a_tombstone_of_an_earlier_format_no_longer_expires() -> None:
+    with World(seed=1, skip_idle=True) as world:
+        (only,) = world.spawn(1)
+        id = "blob-" + "a" * 32
+        old = Header(BLOB, id, 2, (7, ""), seq=1, chain=FIRST.chain, until_ms=1)
+        buffer = blob_store(only.node).buffer
+        world.run_for(1.0)
+        buffer.set(f"o/{id}", encode(Row(old, [FIRST])))
+        world.run_in(only, buffer.written())
+        for _ in range(2):
+            only.stop()
+            only.restart()
+            world.run_for(35 * DAY_S)
+            with pytest.raises(UnknownBlob, match=": it was deleted"):
+                world.run(only.node.blobs.get(id))
+        assert not [*blob_store(only.node).open()]
 
 
 def test_a_tombstone_stops_a_stale_copy(world: World) -> None:
