@@ -2,13 +2,19 @@
 
 Heads decide which code runs, so they are not in a space, which pages and gateways can write. For the same reason no
 request carries a head: a member only reports the digest of its catalog, and the receiver then fetches that catalog.
+
+The head of a deleted folder stays for good, since a member may return with an earlier one after any time. Such heads
+are only on disk. The digest has one part for each bucket of names, so a fetch skips most of them.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import aclosing, suppress
+from itertools import chain
+from typing import TypeAlias
+from zlib import crc32
 
 import msgspec
 
@@ -21,11 +27,15 @@ from gossamer.transport.backoff import Backoff
 from gossamer.transport.identity import NodeId, fingerprint
 
 FOLDERS_MAX = 1000  # a push of a further one is refused
-DELETED_MAX = 1000  # the oldest tombstones beyond it are forgotten
-ANSWER_S = 5.0  # guess: a member that takes longer is synchronised in the background
+BUCKETS = 64
+BUCKET_BYTES = 16  # of a digest
+HEADS_AT_ONCE = 200  # read, or verified and written, in one turn of the event loop
+ANSWER_S = 5.0  # guess: a member that is silent for longer is synchronised in the background
 INFORM_S = ANSWER_S + 2.0  # the receiver fetches the catalog before it answers
 RETRY_S = 1.0  # doubles after each failure
 RETRY_S_MAX = 30.0
+
+Change: TypeAlias = tuple[Head | None, Head]  # the latest head of a folder so far, and a newer one
 
 
 class Catalog:
@@ -37,21 +47,45 @@ class Catalog:
         self._writing = asyncio.Lock()
         self._informed: dict[NodeId, tuple[int, bytes]] = {}  # a member's incarnation, and the digest it has fetched
         self.changed = asyncio.Event()  # is set and replaced whenever a head or a member changes
-        # A damaged record is skipped, and returns from the other members.
-        stored = self._store.page("", "\U0010ffff", 10 * (FOLDERS_MAX + DELETED_MAX))
-        self.heads = {name: msgspec.msgpack.decode(raw, type=Head) for name, raw in stored}
-        self._stored = self.heads  # is behind while writing to disk fails
-        self._digest = _digest_of(self.heads)
+        self._existing: dict[str, Head] = {}
+        self._unsaved: dict[str, Head] = {}  # fetched while writing to disk failed
+        self._buckets = [0] * BUCKETS  # for each, the XOR of the fingerprints of its latest heads
+        for head in self._stored():
+            self._replace(None, head)
         context.on_members(self._wake)
         context.spawn(self._keep_members_informed(), "catalog of folders")
 
     def get(self, name: str) -> Head | None:
         """The latest push, unless the folder was deleted."""
-        head = self.heads.get(name)
-        return None if head is None or head.is_deleted else head
+        return self._existing.get(name)
+
+    def latest(self, name: str) -> Head | None:
+        """The latest push or delete."""
+        if head := self._unsaved.get(name) or self._existing.get(name):
+            return head
+        return next((_decode(raw) for _, raw in self._store.page(name, f"{name}\0", 1)), None)
 
     def existing(self) -> list[Head]:
-        return [head for _, head in sorted(self.heads.items()) if not head.is_deleted]
+        return [head for _, head in sorted(self._existing.items())]
+
+    def _stored(self) -> Iterator[Head]:
+        """Yield the heads on disk. A damaged record is skipped, and returns from the other members."""
+        first = ""
+        while page := self._store.page(first, "\U0010ffff", HEADS_AT_ONCE):
+            yield from (_decode(raw) for _, raw in page)
+            first = f"{page[-1][0]}\0"
+
+    @property
+    def _digest(self) -> bytes:
+        return b"".join(bucket.to_bytes(BUCKET_BYTES, "big") for bucket in self._buckets)
+
+    def _replace(self, old: Head | None, new: Head) -> None:
+        for head in filter(None, (old, new)):
+            self._buckets[_bucket_of(head)] ^= int.from_bytes(fingerprint(head.signature)[:BUCKET_BYTES], "big")
+        if new.is_deleted:
+            self._existing.pop(new.name, None)
+        else:
+            self._existing[new.name] = new
 
     def members(self) -> list[NodeId]:
         """The online members that keep a catalog. Scripts without a disk keep none."""
@@ -86,7 +120,7 @@ class Catalog:
 
     async def on_changed(self, member: NodeId, digest: bytes) -> bool:
         """Returns whether this node has now stored the heads of ``member``."""
-        is_current = digest == self._digest and self._stored == self.heads
+        is_current = digest == self._digest and not self._unsaved
         return is_current or await self._try_fetch(member)
 
     async def _try_fetch(self, member: NodeId) -> bool:
@@ -97,47 +131,70 @@ class Catalog:
         return True
 
     async def _fetch(self, member: NodeId) -> None:
-        heads = []
-        async with asyncio.timeout(ANSWER_S), aclosing(self.context.stream(member, HEADS, self._digest)) as records:
-            async for raw in records:
+        heads: list[Head] = []
+        is_stored = True
+        async with aclosing(self.context.stream(member, HEADS, self._digest)) as records:
+            while True:
+                async with asyncio.timeout(ANSWER_S):
+                    raw = await anext(records, None)
+                if raw is None:
+                    break
                 with suppress(TypeError, ValueError, msgspec.DecodeError):
-                    heads.append(msgspec.msgpack.decode(raw, type=Head))
+                    heads.append(_decode(raw))
+                if len(heads) == HEADS_AT_ONCE:
+                    is_stored &= await self._merge(heads)
+                    heads = []
+        if not (await self._merge(heads) and is_stored):
+            raise StorageFault("writing the catalog of folders to disk failed")
+
+    async def _merge(self, heads: Iterable[Head]) -> bool:
+        """Adopt the newer ones of ``heads``. Returns whether all heads are on disk now."""
         async with self._writing:
-            joined = self._join(heads)
+            newer = self._newer(heads)
             try:
-                await self._write(joined)
-            finally:
-                # Also with a full disk, or this node would take an old version for the latest.
-                self._adopt(joined)
+                await self._write(newer)
+            except StorageFault:
+                # Even with a full disk, this node must not take an old version for the latest.
+                self._adopt_unsaved([(old, new) for old, new in newer if not new.is_deleted or self.get(new.name)])
+                return False
+            return True
 
     async def save(self) -> None:
         """Store the heads that were fetched while writing to disk failed. Raises ``StorageFault``."""
         async with self._writing:
-            await self._write(self.heads)
+            await self._write([])
 
-    def _join(self, heads: Iterable[Head]) -> dict[str, Head]:
+    def _newer(self, heads: Iterable[Head]) -> list[Change]:
         context = self.context
-        joined = {**self.heads}
+        changes: dict[str, Change] = {}
         for head in heads:
-            is_newer = head.name not in joined or head.rank > joined[head.name].rank
-            if is_newer and head.is_valid(context.identity.suite, context.mesh):
-                joined[head.name] = head
-        tombstones = sorted((head.stamp, name) for name, head in joined.items() if head.is_deleted)
-        for _, name in tombstones[:-DELETED_MAX]:
-            del joined[name]
-        return joined
+            old = self.latest(head.name)
+            _, best = changes.get(head.name, (old, old))
+            if (best is None or head.rank > best.rank) and head.is_valid(context.identity.suite, context.mesh):
+                changes[head.name] = old, head
+        return [*changes.values()]
 
-    async def _write(self, heads: dict[str, Head]) -> None:
-        if heads == self._stored:
+    async def _write(self, changes: list[Change]) -> None:
+        """Store ``changes`` and the unsaved heads, and then adopt the changes. Raises ``StorageFault``."""
+        heads = self._unsaved | {new.name: new for _, new in changes}
+        if not heads:
             return
-        new = {name: msgspec.msgpack.encode(head) for name, head in heads.items() if head != self._stored.get(name)}
-        await self._store.update(new, sorted(self._stored.keys() - heads.keys()))
-        self._stored = heads
+        try:
+            await self._store.update({name: msgspec.msgpack.encode(head) for name, head in heads.items()})
+        except asyncio.CancelledError:
+            self._adopt_unsaved(changes)  # the commit may still happen, and the digest must not miss it
+            raise
+        self._unsaved = {}
+        self._adopt(changes)
 
-    def _adopt(self, heads: dict[str, Head]) -> None:
-        if heads != self.heads:
-            self.heads = heads
-            self._digest = _digest_of(heads)
+    def _adopt_unsaved(self, changes: list[Change]) -> None:
+        self._unsaved.update((new.name, new) for _, new in changes)
+        self._adopt(changes)
+
+    def _adopt(self, changes: list[Change]) -> None:
+        for old, new in changes:
+            self._replace(old, new)
+        if changes:
             self._wake()
 
     # -- sending -----------------------------------------------------------------------------------------------------
@@ -148,15 +205,23 @@ class Catalog:
         Returns False if others are online, but none has confirmed it.
         """
         async with self._writing:
-            joined = self._join([head])
-            await self._write(joined)
-            self._adopt(joined)
+            await self._write(self._newer([head]))
         return await self._inform_members() or any(digest == self._digest for _, digest in self._informed.values())
 
     async def records(self, their_digest: bytes) -> AsyncIterator[bytes]:
-        if their_digest != self._digest:
-            for head in [*self.heads.values()]:
+        """Yield the heads of the buckets in which ``their_digest`` differs."""
+        digest = self._digest
+        if their_digest == digest:
+            return
+        parts = [slice(start, start + BUCKET_BYTES) for start in range(0, len(digest), BUCKET_BYTES)]
+        differs = [digest[part] != their_digest[part] for part in parts]
+        in_memory = self._existing | self._unsaved
+        on_disk = (head for head in self._stored() if head.name not in in_memory)
+        for count, head in enumerate(chain(in_memory.values(), on_disk), 1):
+            if differs[_bucket_of(head)]:
                 yield msgspec.msgpack.encode(head)
+            if count % HEADS_AT_ONCE == 0:
+                await asyncio.sleep(0)
 
     async def _keep_members_informed(self) -> None:
         backoff = self.new_backoff()
@@ -171,7 +236,7 @@ class Catalog:
     async def _inform_members(self) -> bool:
         """Returns whether all online members now have this node's heads."""
         context = self.context
-        if not self.heads or not context.rights.may_write(context.id):
+        if not any(self._buckets) or not context.rights.may_write(context.id):
             return True
         others = [member for member in self.members() if member != context.id]
         self._informed = {member: self._informed[member] for member in others if member in self._informed}
@@ -189,5 +254,9 @@ class Catalog:
         return True
 
 
-def _digest_of(heads: dict[str, Head]) -> bytes:
-    return fingerprint(*(heads[name].signature for name in sorted(heads)))
+def _bucket_of(head: Head) -> int:
+    return crc32(head.name.encode()) % BUCKETS
+
+
+def _decode(raw: bytes) -> Head:
+    return msgspec.msgpack.decode(raw, type=Head)

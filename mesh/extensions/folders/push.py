@@ -66,7 +66,7 @@ class Push:
             await self._catalog.refresh()
             if self._catalog.get(self._name) is None and len(self._catalog.existing()) >= FOLDERS_MAX:
                 raise FolderError(f"a mesh can have at most {FOLDERS_MAX:,} folders. Delete one first")
-            self._stamp = next_stamp(self._catalog.heads.get(self._name), self._context.now_ms())
+            self._stamp = next_stamp(self._catalog.latest(self._name), self._context.now_ms())
             tree = self._plan()
             pieces = pieces_of(tree.files)
             total = tree.size
@@ -142,8 +142,8 @@ class Push:
         jobs = await prepare_runners(self._catalog, runners, self._stamp, self._restart)
         head = _sign(self._context, self._name, self._stamp, blob, tree)
         is_shared = await self._catalog.publish(head)
-        winner = self._catalog.heads[self._name]
-        if winner != head:
+        winner = self._catalog.latest(self._name)
+        if winner is not None and winner != head:
             action = "deleted" if winner.is_deleted else "pushed"
             raise FolderError(f"{winner.author_name} has {action} {self._name!r} meanwhile. Push again to replace that")
         if is_shared:  # else the others would have no whole version if this node failed now
@@ -179,7 +179,7 @@ async def delete(folders: FoldersExtension, name: str) -> bool:
     context.rights.require(WRITE_FOLDERS)
     async with folders.pushing(name):
         await catalog.refresh()
-        stamp = next_stamp(catalog.heads.get(name), context.now_ms())
+        stamp = next_stamp(catalog.latest(name), context.now_ms())
         contents = folders.contents(name)
         blobs = await contents.older_than(stamp)
         if catalog.get(name) is None and not blobs:
