@@ -173,7 +173,9 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
         name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True, is_syncing: bool = False,
         has_disk: bool = True, machines: tuple[int, int] | None = None, is_limited: bool = False,
+        offline: Sequence[NodeId] = (),
     ) -> None:  # fmt: skip
+        # ``offline``: the missing members with a disk that are down.
         # ``machines``: how many have the writes on disk and how many have to, if only that is missing.
         # ``is_limited``: only some members hold the space.
         no_others = "there is no other member yet" if is_alone else "no other holder with a working disk is online"
@@ -191,6 +193,11 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
             )
         else:
             remedy = f"{fate}. Call confirm() again, or use {'a lower level' if machines is None else 'fewer disks'}"
+            if offline:
+                remedy += (
+                    f". Offline members with a disk count until they are retired: start {names_of(offline, name_of)}, "
+                    "or run `gossamer retire NAME` for one that is lost for good"
+                )
         count = f"{len(having)} of {needed} required members have it {place} ({names_of(having, name_of)})"
         if machines is not None:
             machines_having, machines_needed = machines

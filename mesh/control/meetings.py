@@ -1,7 +1,8 @@
 """Tracks which members this node has met (been online with) since its start, so that a revocation loses no writes.
 
-``confirm`` does not wait for a member that has left, has not joined yet, or is past its lease. So a node may lack any
-write from before its start. Once it has met a member, it has fetched what that one had, and counts for later writes.
+``confirm`` does not wait for a member that has left, has not joined yet, or has no disk and is past its lease. So a
+node may lack any write from before its start. Once it has met a member, it has fetched what that one had, and counts
+for later writes.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ The member table has only those that this node has heard of since it started. Af
 conclude that some data does not exist, so the methods here also use the members that the node remembers on its disk.
 
 A keeper stores tasks, blobs or partial spaces for the mesh. A member counts for ``space.confirm`` until it leaves,
-is retired, or has been down for longer than its lease (``mesh/state/members/quorum.py``). The ``voters`` here are the
-members that count, and have nothing to do with the voters of Raft.
+is retired, or has no disk and has been down for a minute (``mesh/state/members/quorum.py``). The ``voters`` here are
+the members that count, and have nothing to do with the voters of Raft.
 """
 
 from __future__ import annotations

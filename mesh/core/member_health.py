@@ -54,7 +54,7 @@ def _health_of(context: Context, member: Member) -> dict[str, Any]:
 def offline_members(context: Context) -> dict[NodeId, dict[str, Any]]:
     """Return a whole row for each member with a disk that is not retired, and that ``node.members()`` omits.
 
-    Nothing waits for a member that has stopped cleanly or was down for long, but its owner still has to see it.
+    Nothing waits for a member that has stopped cleanly, but its owner still has to see it.
     """
     names = context.members.absent_disks()
     rows = {}

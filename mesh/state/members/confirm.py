@@ -189,7 +189,14 @@ class Confirmations:
             is_alone=not self._services.network.joining.describe_expiry(),
             is_syncing=is_syncing,
             has_disk=self._services.has_disk,
+            offline=self._offline(self.awaited_disks()),
         )
+
+    def _offline(self, members: list[NodeId]) -> list[NodeId]:
+        quorum = self._quorum
+        return [
+            node for node in members if quorum.counts(node) and quorum.has_disk(node) and not quorum.is_present(node)
+        ]
 
     def _failure(self, confirm: _Confirm) -> NotConfirmed:
         """Return the error for the first condition that is not met: holders with a disk, members, or machines."""
@@ -225,6 +232,7 @@ class Confirmations:
             is_alone=is_alone,
             machines=machines,
             is_limited=self._is_limited(stream),
+            offline=self._offline(missing),
             has_disk=self._services.has_disk,
         )
 

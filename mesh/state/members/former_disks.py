@@ -13,7 +13,7 @@ NON_KEEPER = b"non-keeper"  # precedes the node in the key of that hint
 
 
 class FormerDisks:
-    """Members that have stopped cleanly or were down too long. No write waits for them, but they have their data."""
+    """Members that have stopped cleanly. No write waits for them, but they have their data."""
 
     def __init__(self, is_retired: Callable[[NodeId], bool]) -> None:
         self._is_retired = is_retired

@@ -1,7 +1,9 @@
-"""Quorum membership: which members ``confirm``, compaction and garbage collection wait for, and for how long.
+"""Quorum membership: which members ``confirm`` and other majorities count, and which of them compaction waits for.
 
-A member counts until it leaves, is retired, or has been down for longer than its lease. The failure detector cannot
-decide this alone, because it does not distinguish a crash from a partition.
+A member with a disk counts until it leaves or is retired. No time ends that: the failure detector does not distinguish
+a crash from a partition, so each side of a long partition would take itself for a majority. A member without a disk
+counts until it has been down for longer than its lease. The lease of a member with a disk only ends the waits that
+save a cost (``is_expected``).
 
 The list is stored on disk. A node that restarts during a partition reaches no member, and must neither compact nor
 confirm alone. Its reports also name the absent members, or a new node would take the two of them for the whole mesh
@@ -9,7 +11,8 @@ confirm alone. Its reports also name the absent members, or a new node would tak
 
 A lease is measured as the absence that this node has seen, in monotonic time, added up over all its runs. So a wrong
 clock ends no lease, and restarts prolong none. For a member that it never met, the node accepts a longer absence from
-reports. An expired member is remembered for another ``lease_s``, so that a late report cannot make it count again.
+reports. A member that no longer counts is remembered for another ``lease_s``, so that a late report cannot make it
+count again.
 """
 
 from __future__ import annotations
@@ -169,7 +172,10 @@ class Quorum:
             return True
         if status.state in ("left", PARTED) or (not _is_present(status) and self._is_retired(status.node)):
             return False
-        return self._services.env.mono() - status.since_ns <= self._lease_ns(status)
+        return status.durable or self._has_lease(status)
+
+    def _has_lease(self, status: MemberStatus) -> bool:
+        return status.state == "alive" or self._services.env.mono() - status.since_ns <= self._lease_ns(status)
 
     # -- on disk -----------------------------------------------------------------------------------------------------
 
@@ -231,7 +237,9 @@ class Quorum:
 
     def _may_forget(self, status: MemberStatus) -> bool:
         """Whether a member that is not in the member table may be removed from memory and disk."""
-        # An absent member may hold the keys of tasks. With ``alone=False`` this node counts it among those that decide
+        if self._counts(status):
+            return False
+        # A parted member may hold the keys of tasks. With ``alone=False`` this node counts it among those that decide
         # whether a key is unused, until it is retired. So it must be remembered beyond its lease.
         may_hold_keys = status.durable and status.state != "left" and not self._is_retired(status.node)
         if may_hold_keys and not self._services.network.joining.may_be_alone:
@@ -242,7 +250,9 @@ class Quorum:
     def _set_timer(self) -> None:
         """Set the timer for the end of the next lease, or sooner to store the absences."""
         now = self._services.env.mono()
-        away = [status for status in self._members.values() if status.state not in PRESENT and self._counts(status)]
+        away = [
+            status for status in self._members.values() if status.state not in PRESENT and self.is_expected(status.node)
+        ]
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -328,6 +338,10 @@ class Quorum:
         status = self._members.get(node)
         return status is not None and self._counts(status)
 
+    def is_expected(self, node: NodeId) -> bool:
+        """Whether ``node`` counts, and has not been down for longer than its lease. Use it only to bound a cost."""
+        return self.counts(node) and self._has_lease(self._members[node])
+
     def is_retired(self, node: NodeId) -> bool:
         """Whether ``node`` was retired or revoked."""
         return self._is_retired(node)
@@ -391,7 +405,8 @@ class Quorum:
     def may_deliver(self, node: NodeId) -> bool:
         """Whether to wait for data that ``node`` has announced.
 
-        While the mesh is unreached, the end of a lease does not count: this node may be the one that is isolated.
+        While the mesh is unreached, the lease of a member without a disk does not end: this node may be the one that is
+        isolated.
         """
         if self.may_return(node):
             return True
@@ -415,7 +430,7 @@ class Quorum:
         return [status.node for status in statuses if status.durable and self._counts(status)]
 
     def absences(self) -> dict[NodeId, float]:
-        """Return for how many seconds the unretired members with a disk have been down, even past their lease."""
+        """Return for how many seconds the unretired members with a disk have been down."""
         down = [member for member in self._members.values() if member.state in ("down", PARTED) and member.durable]
         return {member.node: self._away_ns(member) / SECOND for member in down if not self._is_retired(member.node)}
 

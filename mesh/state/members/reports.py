@@ -96,11 +96,13 @@ class Reports:
     def _awaited(self, replica: Replica) -> list[NodeId]:
         """Return the members that must have a frame on disk before it is compacted.
 
-        These are all counted members, until the logs have grown too long (``is_overdue``). Then the absent and the
-        stalled ones are left out where that is safe, and get a snapshot when they return. A volume that is running
-        out of space cannot wait for any report.
+        These are the counted members whose lease has not ended, until the logs have grown too long (``is_overdue``).
+        Then the absent and the stalled ones are left out where that is safe, and get a snapshot when they return. A
+        volume that is running out of space cannot wait for any report.
         """
-        counted = self.counted(replica.name)
+        quorum = self._quorum
+        # In a large mesh, a holder may be online before the quorum lists it.
+        counted = [node for node in self.counted(replica.name) if quorum.is_expected(node) or not quorum.counts(node)]
         # If this disk may be a restored backup, its writes may soon be withdrawn. Once compacted, they could not be
         # returned to the program one by one.
         if not is_overdue(replica.state) or replica.state.backup.disputed:

@@ -18,8 +18,11 @@ LEASE_S = 1000.0
 GONE = NodeId(b"gone".ljust(32, b"."))
 
 
-def counts(peer: Peer) -> bool:
-    return GONE in peer.spaces.quorum.counted()
+def has_lease(peer: Peer) -> bool:
+    """Whether its lease lasts. With a disk it counts beyond that, but compaction no longer waits for it."""
+    quorum = peer.spaces.quorum
+    assert quorum.counts(GONE) == (quorum.is_expected(GONE) or quorum.has_disk(GONE))
+    return quorum.is_expected(GONE)
 
 
 def hear(peer: Peer, state: str, durable: bool = True) -> None:
@@ -42,8 +45,8 @@ def test_a_lease_ends_after_so_much_time_whatever_restarts_there_were(
         table.env.run_for(seconds)
         away += seconds
         unsure_s = 61.0 * len(runs) if falls else len(runs)  # what a power cut may have taken of each run
-        assert counts(peer) or away > lease_s
-        assert not counts(peer) or away <= lease_s + unsure_s
+        assert has_lease(peer) or away > lease_s
+        assert not has_lease(peer) or away <= lease_s + unsure_s
         if not falls:
             run(table, peer.spaces.close())
         peer.crash()
@@ -57,17 +60,17 @@ def test_who_comes_back_has_its_whole_lease_again() -> None:
     for _ in range(3):
         hear(a, "down")
         table.env.run_for(0.9 * LEASE_S)
-        assert counts(a)
+        assert has_lease(a)
         hear(a, "alive")
     hear(a, "down")
     table.env.run_for(1.1 * LEASE_S)
-    assert not counts(a)
+    assert not has_lease(a)
 
 
 def test_who_waits_for_all_is_told_when_a_lease_ends() -> None:
     table = Table()
     a = Peer(table, "a", lease_s=LEASE_S / 20)
-    hear(a, "down")
+    hear(a, "down", durable=False)
     a.space().counter("n").increment()
     run(table, a.space().confirm("all", timeout=None), within=1.1 * LEASE_S / 20)
 
@@ -83,11 +86,11 @@ def test_a_newcomer_learns_for_how_long_a_member_has_been_away() -> None:
     hear(b, "down")
     b.spaces.quorum.learn(a.spaces.quorum.absent(100))
     a.spaces.quorum.learn([(bytes(GONE), True, 10**6)])  # who has met it knows better
-    assert counts(a) and counts(b)
+    assert has_lease(a) and has_lease(b)
     table.env.run_for(0.2 * LEASE_S)
-    assert not counts(a) and not counts(b)
+    assert not has_lease(a) and not has_lease(b)
     a.spaces.quorum.learn([(bytes(GONE), True, 0)])  # somebody who heard of it yesterday
-    assert not counts(a)
+    assert not has_lease(a)
 
 
 def test_what_release_0_1_wrote_is_read() -> None:
@@ -134,4 +137,4 @@ def test_monotonic_time_alone_ends_a_lease() -> None:
     table.env.run_for(10.0)
     a.env.skew_ns = 10**9 * SECOND  # type: ignore[attr-defined]
     table.env.run_for(10.0)
-    assert counts(a)
+    assert has_lease(a)
