@@ -12,8 +12,8 @@ __all__ = ["QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked"]
 
 @dataclass(frozen=True, slots=True)
 class QuotaReclaimed(Fact):
-    """This node took over ``units`` of ``quota`` from retired nodes, or from logs that ended. If such a node still
-    runs, or used units without reaching any member, the limit can be exceeded by that many."""
+    """This node took over ``units`` of ``quota`` from retired nodes, or from logs or leases that ended. If a retired
+    node still runs, or used units without reaching any member, the limit can be exceeded by that many."""
 
     name: ClassVar[str] = "quota.reclaimed"
     level: ClassVar[str] = "warning"
@@ -23,8 +23,8 @@ class QuotaReclaimed(Fact):
 
 @dataclass(frozen=True, slots=True)
 class QuotaRevoked(Fact):
-    """This node was retired, and another one took over its ``units`` of ``quota``. If this node used them meanwhile,
-    the limit may have been exceeded."""
+    """This node was retired or its lease has ended, and another one took over its ``units`` of ``quota``. If a retired
+    node used them meanwhile, the limit may have been exceeded."""
 
     name: ClassVar[str] = "quota.revoked"
     level: ClassVar[str] = "warning"

@@ -10,11 +10,13 @@ from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.extensions.quotas.names import (
     CLOCK,
+    EXCHANGE,
     INHERIT,
     LEDGERS,
     RELEASE,
     SHARE,
     SPACE,
+    absent_holders,
     keys_in,
     node_of,
     period_of,
@@ -41,6 +43,7 @@ class QuotaExtension(Extension):
         context.serve(INHERIT, self._on_inherit)
         context.serve(RELEASE, self._on_release)
         context.serve(CLOCK, self._on_clock)
+        context.serve(EXCHANGE, self._on_exchange)
         self._ends = [context.on_members(self._on_members), context.node.observe(self._on_fact)]
         if context.has_space(SPACE) and context.space(SPACE).retired:
             context.spawn(self._charge_rejected(), "quotas")  # writes may have been rejected during the start
@@ -49,6 +52,7 @@ class QuotaExtension(Extension):
         # Other members would wait in vain for the reservations of an earlier run to expire.
         if any("reserved" in self.context.space(SPACE).map(LEDGERS).map(key) for key in self._keys()):
             _ = self.quotas
+        self._watch_leases()
 
     @property
     def quotas(self) -> Quotas:
@@ -107,7 +111,21 @@ class QuotaExtension(Extension):
         return {}
 
     async def _on_clock(self, request: Request[tuple[str, list[str]]]) -> dict[str, int] | None:
-        key, actors = request.body
+        return self._clock_of(*request.body)
+
+    async def _on_exchange(self, request: Request[tuple[str, str, int, list[str]]]) -> dict[str, int] | None:
+        from gossamer.mesh.extensions.quotas.lease import EXCHANGE_S
+
+        key, actor, seq, actors = request.body
+        with suppress(MeshError):
+            space = self.context.space(SPACE)
+            await self.context.progress.wait_until(lambda: space.clock.get(actor, 0) >= seq, EXCHANGE_S)
+            if space.clock.get(actor, 0) >= seq:
+                await self.context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it
+                return self._clock_of(key, actors)
+        return None
+
+    def _clock_of(self, key: str, actors: list[str]) -> dict[str, int] | None:
         with suppress(MeshError):
             if key not in self._keys():
                 return {}
@@ -118,6 +136,7 @@ class QuotaExtension(Extension):
 
     def _on_members(self) -> None:
         """Reclaim without waiting for demand, since units of a rate limit are free only one period after that."""
+        self._watch_leases()
         for key in filter(period_of, self._keys()):
             space = self.context.space(SPACE)
             retired = [
@@ -125,6 +144,22 @@ class QuotaExtension(Extension):
             ]
             if any(each not in space.map(LEDGERS).map(key).set("abandoned") for each in retired):
                 self.context.spawn(self._reclaim(key), "quotas")
+
+    def _watch_leases(self) -> None:
+        """Let the first online keeper wait for the leases of absent holders. The others do so only on demand."""
+        context = self.context
+        for key in self._keys():
+            space = context.space(SPACE)
+            absent = absent_holders(context, space.bounded_counter(key).holders)
+            if any(actor not in space.map(LEDGERS).map(key).set("abandoned") for actor in absent):
+                keepers = (peer.id for peer in context.peers.values() if peer.is_keeper and peer.is_present)
+                if min(filter(context.rights.may_write, keepers), default=None) == context.id:
+                    context.spawn(self._watch_leases_of(key), "quotas")
+
+    async def _watch_leases_of(self, key: str) -> None:
+        with suppress(MeshError):
+            if not self._is_stopping:
+                self.quotas.by_key(key).reclaimer.watch_leases()
 
     async def _reclaim(self, key: str) -> None:
         with suppress(MeshError):

@@ -18,6 +18,7 @@ right again whatever happened concurrently.
     excess     actor -> the most units by which it has seen give-backs exceed takes; the largest entry counts
     reserved   id -> a ``Reservation``
     expired    set: the ids of reservations whose units may be reclaimed
+    marks      set: "ACTOR ID" for each grantor that waits for the lease of that actor to end (``lease.py``)
     claims     actor -> whether it is reclaiming now (``reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
 
@@ -31,7 +32,7 @@ Nodes that give back the same units at once make ``taken`` negative. That is rec
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -40,6 +41,12 @@ from gossamer.mesh.extensions.quotas.names import LEDGERS, TOTALS, node_of
 from gossamer.mesh.state.space import Space
 
 UNITS_MAX = 1 << 62  # per operation
+
+
+def covers(space: Space, clock: Mapping[str, int]) -> bool:
+    """Whether this node has all writes up to ``clock``."""
+    own = space.clock
+    return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
 
 
 class Reservation(NamedTuple):
@@ -105,6 +112,11 @@ class Ledger:
         if actor in entries.get("abandoned", ()):
             return 0
         return max(0, rights - int(entries.get("used", {}).get(actor, 0)) + min(0, self._balance(entries)))
+
+    @property
+    def is_withheld(self) -> bool:
+        """Whether this node's rights were reclaimed, or do not cover the overdraft."""
+        return self.space.actor in self._read().get("abandoned", ()) or self.counter.rights + self.balance < 0
 
     # -- granting and using up ---------------------------------------------------------------------------------------
 
@@ -203,6 +215,25 @@ class Ledger:
             if reservation is not None:
                 del self._map.map("reserved")[id]
                 self._repay(min(reservation.units, self.counter.rights, -self.balance))
+
+    # -- leases ------------------------------------------------------------------------------------------------------
+
+    def marks_of(self, actor: str) -> list[str]:
+        return [mark for mark in self._read().get("marks", ()) if mark.partition(" ")[0] == actor]
+
+    def mark(self, actor: str, id: str) -> str:
+        """Announce that this node waits for the lease of ``actor`` to end. Returns the mark."""
+        mark = f"{actor} {id}"
+        with self.space.transaction():
+            self._map.set("marks").add(mark)
+            if self.space.actor not in self.claimants:
+                self.claim(False)  # so ``clock`` covers this log
+        return mark
+
+    def unmark(self, marks: Iterable[str]) -> None:
+        with self.space.transaction():
+            for mark in marks:
+                self._map.set("marks").discard(mark)
 
     # -- abandoned rights --------------------------------------------------------------------------------------------
 

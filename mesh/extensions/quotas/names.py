@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.state.base.visitors import is_visitor
 from gossamer.mesh.state.space import Space
 from gossamer.transport.identity import NodeId, Origin
 
@@ -15,10 +17,17 @@ SHARE = "mesh/share"  # a request: transfer some of your free rights to me
 INHERIT = "mesh/quota-inherit"  # I am stopping: fetch my rights with RELEASE
 RELEASE = "mesh/quota-release"  # transfer all rights that you can to me
 CLOCK = "mesh/quota-clock"  # how much do you have of the logs that decide who may reclaim rights?
+EXCHANGE = "mesh/quota-exchange"  # store my writes, and then answer as for CLOCK
 
 
 def keys_in(space: Space) -> Iterator[str]:
     return (key for key in space.live_keys() if "/" in key)
+
+
+def absent_holders(context: Context, holders: Iterable[str]) -> list[str]:
+    """Return those of the actors ``holders`` that have no disk, and are offline."""
+    diskless = filter(is_visitor, holders)
+    return [actor for actor in diskless if node_of(actor) != context.id and not context.is_present(node_of(actor))]
 
 
 def period_of(key: str) -> float | None:

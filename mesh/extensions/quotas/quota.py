@@ -5,7 +5,7 @@ that. If its part is too small, it requests rights from the others, largest hold
 communication. A partitioned node refuses what it has no rights for, even if other nodes have some left.
 
 A node that stops hands its rights over (``HandOver``), and those of a retired node are reclaimed (``reclaim.py``).
-``ledger.py`` has the accounts.
+A node without a disk holds its rights under a lease (``lease.py``). ``ledger.py`` has the accounts.
 """
 
 from __future__ import annotations
@@ -30,12 +30,14 @@ from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.errors import QuotaExceeded
 from gossamer.mesh.extensions.agents.waiting import without_slot
 from gossamer.mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
-from gossamer.mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
+from gossamer.mesh.extensions.quotas.lease import EXCHANGE_S, ShareLease
+from gossamer.mesh.extensions.quotas.ledger import UNITS_MAX, Ledger, covers
 from gossamer.mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
-from gossamer.mesh.extensions.quotas.reclaim import Reclaimer, covers
+from gossamer.mesh.extensions.quotas.reclaim import Reclaimer
 from gossamer.mesh.extensions.quotas.reservations import Reservations
 from gossamer.mesh.extensions.quotas.usage import Usage
 from gossamer.mesh.extensions.quotas.waiters import Waiters
+from gossamer.mesh.state.base.visitors import is_visitor
 from gossamer.mesh.state.space import Space
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.base import SECOND
@@ -64,7 +66,7 @@ class Quota:
 
     With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
 
-    Internal: ``ledger``, ``reclaimer``.
+    Internal: ``lease``, ``ledger``, ``reclaimer``.
     """
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
@@ -73,6 +75,7 @@ class Quota:
         self._quotas = quotas
         self._context = quotas.context
         self.ledger = Ledger(quotas.space, key)
+        self.lease = ShareLease(quotas.context, self.ledger, key)
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
         self._reservations = Reservations(quotas.context, self.ledger, self._usage, lambda: quotas.is_closed)
@@ -80,6 +83,7 @@ class Quota:
         self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
         self._waiters = Waiters()
         self._overdraft = 0  # as last seen
+        self._is_overdraft_checked = False  # a new one is about to be checked again
         self._warned_of: set[NodeId] = set()  # the holders in the last warning
         self._warned_at = -inf
         if per is not None and (rights := self.ledger.counter.rights):
@@ -97,7 +101,7 @@ class Quota:
     @property
     def free(self) -> int:
         """The units that this node can use now, without asking another node."""
-        return self._usage.free(self.ledger.usable, self._now())
+        return 0 if self.lease.has_ended else self._usage.free(self.ledger.usable, self._now())
 
     def grant(self, units: int) -> None:
         """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need.
@@ -116,13 +120,34 @@ class Quota:
         After 30 s of waiting, a warning names the holders that are offline.
 
         Callers wait in no fixed order. Once one has waited for 10 s, new calls with ``wait`` leave free units to it.
+
+        Without ``per``, a node that has no disk returns when members with a disk have stored the use. If it reaches
+        too few of them, it waits until its lease ends, for at most 60 s, and then raises ``QuotaExceeded``.
         """
+        deadline = self._context.clock() + _seconds(wait)
         await self._wait_for(units, wait)
-        if self.per is None:
-            self.ledger.take(units)
-            await self._quotas.space.flush()  # else a power cut would give them back
-        else:
+        if self.per is not None:
             self._usage.use(units, self._now())
+            return
+        while not await self._use_up(units):
+            if (left_s := deadline - self._context.clock()) <= 0:
+                raise self._refusal(units, 0, is_leased=False)
+            await self._wait_for(units, left_s)
+
+    async def _use_up(self, units: int) -> bool:
+        """Take free units for good. Returns False, with the take undone, if the grantors could still reclaim them."""
+        self.ledger.take(units)
+        await self._quotas.space.flush()  # else a power cut would give them back
+        if not self.lease.applies:
+            return True
+        is_stored = False
+        try:
+            is_stored = await self.lease.renew(max(self.lease.left_s, EXCHANGE_S)) and not self.ledger.is_withheld
+        finally:
+            if not is_stored:
+                with suppress(MeshError):
+                    self.ledger.give_back(units)
+        return is_stored
 
     def give_back(self, units: int) -> None:
         """Return unused units that were taken on any node. The units of a rate limit become free automatically.
@@ -148,7 +173,8 @@ class Quota:
         """Use ``units`` for the duration of a block: ``async with quota.hold():``.
 
         This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
-        restarts or is retired. ``wait`` is as in ``take``. Raises ``QuotaExceeded``.
+        restarts or is retired, or after about a minute if it has no disk. ``wait`` is as in ``take``. Raises
+        ``QuotaExceeded``.
 
         With ``ttl`` the units also become free when a majority has seen this node down for that long. The block itself
         may run longer. It is not interrupted if the node is only partitioned.
@@ -186,9 +212,7 @@ class Quota:
 
     async def _wait_for(self, units: int, wait: float | timedelta) -> None:
         """``_need``, repeated for ``wait`` seconds. Until its last try, the caller yields to starving ones."""
-        seconds = wait.total_seconds() if isinstance(wait, timedelta) else wait
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
-            raise ValueError(f"wait must be a non-negative number of seconds or a timedelta, got {wait!r:.80}")
+        seconds = _seconds(wait)
         if not isinstance(units, int) or units < 0:
             raise ValueError(f"units must be a non-negative integer, got {units!r}")
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("backoff"))
@@ -249,14 +273,23 @@ class Quota:
             raise Closed("the wait for a quota", "the node stopped")
         if not self._quotas.hand_over.has_begun:
             with self._quotas.hand_over.expecting_rights():
-                await self._ask_holders(units)
-                if self.free < units and await self.reclaimer.run():
+                if not self.lease.has_ended or await self.lease.renew(EXCHANGE_S):
+                    self.settle()
                     await self._ask_holders(units)
+                    if self.free < units and await self.reclaimer.run():
+                        await self._ask_holders(units)
         if (free := self.free) < units:
-            error = QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
-            if self._lacks_former_writes():
-                error.args = (f"{error}. This node was restored, and its share waits: see `gossamer doctor`",)
-            raise self._context.joining.explained(error)
+            self.reclaimer.watch_leases()
+            raise self._refusal(units, free, is_leased=not self.lease.has_ended)
+
+    def _refusal(self, units: int, free: int, *, is_leased: bool) -> Exception:
+        error = QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
+        if not is_leased:
+            why = "This node has no disk, so its share needs a lease from half of the members with a disk"
+            error.args = (f"{error}. {why}: start them, or use `gossamer retire` for those that will not return",)
+        elif self._lacks_former_writes():
+            error.args = (f"{error}. This node was restored, and its share waits: see `gossamer doctor`",)
+        return self._context.joining.explained(error)
 
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)
@@ -316,10 +349,16 @@ class Quota:
         if self.ledger.balance > max(0, balance):  # the caller can reclaim those of a former log, once it has seen this
             with suppress(MeshError):
                 await self._quotas.space.confirm("all", timeout=ASK_S / 2)
+        if self.free and not await self.may_transfer():
+            return 0
         units = self._waiters.share(actor, wanted, self.free, self._context.clock())
         if units:
             self.ledger.counter.transfer(units, to=actor)
         return units
+
+    async def may_transfer(self) -> bool:
+        """False if this node is cut off from its grantors, which would reclaim what the receiver goes on using."""
+        return await self.lease.renew(ASK_S)
 
     @property
     def movable(self) -> int:
@@ -372,6 +411,21 @@ class Quota:
         return self._context.disk.restore is not None and not self._context.disk.restore.has_former_writes
 
     def _settle_overdraft(self) -> None:
+        if self.ledger.balance < -self._overdraft and any(map(is_visitor, self.ledger.revoked)):
+            # A holder whose lease has ended may have undone a take, and its two writes arrive one after the other.
+            if not self._is_overdraft_checked:
+                self._is_overdraft_checked = True
+                self._context.spawn(self._settle_overdraft_soon(), "quotas")
+        else:
+            self._repay_overdraft()
+
+    async def _settle_overdraft_soon(self) -> None:
+        await asyncio.sleep(EXCHANGE_S)
+        self._is_overdraft_checked = False
+        with suppress(MeshError):
+            self._repay_overdraft()
+
+    def _repay_overdraft(self) -> None:
         before = self._overdraft
         self._overdraft = max(0, -self.ledger.balance)
         if self._overdraft > before:
@@ -379,6 +433,13 @@ class Quota:
         if units := min(self._overdraft, self._usage.free(self.ledger.counter.rights, self._now())):
             self.ledger.repay(units)
             self._overdraft -= units
+
+
+def _seconds(wait: float | timedelta) -> float:
+    seconds = wait.total_seconds() if isinstance(wait, timedelta) else wait
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
+        raise ValueError(f"wait must be a non-negative number of seconds or a timedelta, got {wait!r:.80}")
+    return seconds
 
 
 class HandOver:
@@ -446,7 +507,7 @@ class HandOver:
         return [
             f"no member has taken this node's {units} units of the quota {quota.key!r}: {outcome}"
             for quota in self._quotas()
-            if (units := quota.ledger.counter.rights)
+            if (units := quota.ledger.counter.rights) and not quota.lease.applies
         ]
 
     def _settled(self) -> list[Quota]:
@@ -468,7 +529,8 @@ class HandOver:
     async def release(self, successor: str) -> dict[str, int]:
         """Transfer what is movable to the actor ``successor``. Returns the clock that includes the transfers."""
         for each in self._settled():
-            each.release(successor)
+            if await each.may_transfer():
+                each.release(successor)
         actor = self._space.actor
         clock = {actor: self._space.clock.get(actor, 0)}
         await self._space.flush()
@@ -499,6 +561,7 @@ class Quotas:
         self._quotas: dict[str, Quota] = {}
         self.hand_over = HandOver(context, lambda: [self.by_key(key) for key in keys_in(self.space)])
         self.is_closed = False
+        self._renewing: list[asyncio.Task[None]] = []
         self._following = context.spawn(self._follow(), "quotas")
 
     def quota(self, name: str, per: float | None) -> Quota:
@@ -509,6 +572,8 @@ class Quotas:
         found = self._quotas.get(key)
         if found is None:
             found = self._quotas[key] = Quota(self, key, per)
+            if not self.context.peers[self.context.id].has_disk:
+                self._renewing.append(self.context.spawn(found.lease.keep(), "lease of a quota"))
         return found
 
     @property
@@ -537,4 +602,5 @@ class Quotas:
 
     def close(self) -> None:
         self.is_closed = True
-        self._following.cancel()
+        for task in (self._following, *self._renewing):
+            task.cancel()

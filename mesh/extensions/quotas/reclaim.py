@@ -1,4 +1,4 @@
-"""Reclaims the quota units of retired nodes and of expired reservations, on one node at a time.
+"""Reclaims the quota units of retired nodes, ended leases and expired reservations, on one node at a time.
 
 A claimant writes its claim to the disks of a majority, and then reads from a majority. Two majorities share a member,
 so of two claimants at least one sees the other's claim or its result. A claimant proceeds only when it sees no other
@@ -8,29 +8,25 @@ claim: it yields to one with a smaller name, and waits for the others.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.quotas.events import QuotaReclaimed
-from gossamer.mesh.extensions.quotas.ledger import Ledger
-from gossamer.mesh.extensions.quotas.names import CLOCK, node_of
+from gossamer.mesh.extensions.quotas.lease import LEASE_S, MARGIN_S, exchange, grantors
+from gossamer.mesh.extensions.quotas.ledger import Ledger, covers
+from gossamer.mesh.extensions.quotas.names import CLOCK, absent_holders, node_of
 from gossamer.mesh.extensions.quotas.reservations import overdue
-from gossamer.mesh.state.space import Space
 from gossamer.transport.identity import NodeId
+from gossamer.transport.upkeep import Upkeep
 
 RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock
 RETRY_S = 1.0  # after an attempt that failed; every attempt writes twice
+AGAIN_S = 5.0  # while a lease cannot be ended, as on the smaller side of a partition
 STAGGER_S = 1.0  # all members learn of a retirement at once, and one attempt is enough
-
-
-def covers(space: Space, clock: Mapping[str, int]) -> bool:
-    """Whether this node has all writes up to ``clock``."""
-    own = space.clock
-    return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
 
 
 class Reclaimer:
@@ -48,10 +44,66 @@ class Reclaimer:
         self._lock = asyncio.Lock()
         self._retry_at = 0.0
         self._is_scheduled = False
+        self._watched: set[str] = set()  # the actors for whose lease this node waits
+        self._lapsed: dict[str, str] = {}  # those of them whose lease has ended, with this node's mark
 
     @property
     def is_running(self) -> bool:
         return self._lock.locked()
+
+    def watch_leases(self) -> None:
+        """On a grantor, begin to wait for the leases of the absent holders without a disk."""
+        for actor in absent_holders(self._context, self._ledger.holders):
+            if actor not in self._watched and self._context.id in grantors(self._context):
+                self._watched.add(actor)
+                self._context.spawn(self._watch_lease(actor), "lease of a quota")
+
+    async def _watch_lease(self, actor: str) -> None:
+        try:
+            await self._context.catch_up()
+            while self._is_absent_holder(actor):
+                # A holder of an earlier release would not stop.
+                if not self._context.members.older():
+                    with suppress(MeshError):
+                        await self._end_lease(actor)
+                await self._pause()
+        finally:
+            self._watched.discard(actor)
+
+    def _is_absent_holder(self, actor: str) -> bool:
+        return actor in absent_holders(self._context, self._ledger.holders)
+
+    async def _pause(self) -> None:
+        with Upkeep():
+            await asyncio.sleep(AGAIN_S)
+
+    async def _end_lease(self, actor: str) -> None:
+        """Mark ``actor``, and reclaim its share after the lease. Returns early if it is online or removes the mark."""
+        ledger = self._ledger
+        mark = ledger.mark(actor, self._context.rng("quotas").randbytes(8).hex())
+        try:
+            while mark in ledger.marks_of(actor) and self._is_absent_holder(actor):
+                if actor in self._lapsed:
+                    await self.run()
+                    await self._pause()
+                    continue
+                try:
+                    await exchange(self._context, ledger, self._key)
+                except TimeoutError:
+                    await self._pause()
+                else:
+                    await asyncio.sleep(LEASE_S + MARGIN_S)
+                    self._lapsed[actor] = mark
+        finally:
+            self._lapsed.pop(actor, None)
+        if mark in ledger.marks_of(actor):
+            ledger.unmark([mark])
+
+    def _ended_leases(self) -> list[str]:
+        ledger = self._ledger
+        return [
+            actor for actor, mark in self._lapsed.items() if actor in ledger.holders and mark in ledger.marks_of(actor)
+        ]
 
     async def run_soon(self) -> None:
         """``run`` after a random delay, unless that is scheduled already."""
@@ -92,7 +144,9 @@ class Reclaimer:
         return [actor for actor in self._ledger.holders if self._context.members.is_retired(node_of(actor))]
 
     def _is_due(self) -> bool:
-        return self._ledger.balance > 0 or bool(self._retired() or overdue(self._context, self._ledger))
+        return self._ledger.balance > 0 or bool(
+            self._retired() or self._ended_leases() or overdue(self._context, self._ledger)
+        )
 
     def _is_possible(self) -> bool:
         is_present = self._context.is_present
@@ -116,12 +170,15 @@ class Reclaimer:
         self._ledger.claim(True)
         await self._space.confirm("quorum", timeout=RECLAIM_S)
         await self._read_majority()
+        if lapsed := self._ended_leases():
+            await exchange(self._context, self._ledger, self._key, lapsed)
         await self._context.progress.wait_until(lambda: not (rivals := self._competing_claims()) or min(rivals) < actor)
         if self._competing_claims():
             self._ledger.claim(False)
             await self._context.progress.wait_until(lambda: not self._competing_claims())
         elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
-            self._ledger.abandon(self._retired(), revoke=True)
+            lapsed = [holder for holder in self._ended_leases() if holder in lapsed]
+            self._ledger.abandon([*self._retired(), *lapsed], revoke=True)
             self._ledger.expire(overdue(self._context, self._ledger))
             if units := self._ledger.reclaim():
                 self._on_reclaimed(units)

@@ -1,0 +1,123 @@
+"""The share of a node without a disk is a lease: it returns to the mesh, and its holder stops first."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from gossamer import QuotaExceeded
+from gossamer.sim import World
+from gossamer.sim.extensions.agents.checkers import QuotaChecker
+from gossamer.sim.node import SimNode
+from tests.mesh.extensions.quotas.test_quotas import available, events_of, give, quota
+
+UNITS = 8
+
+
+def worker_with_all_units(world: World, servers: int, per: float | None = None) -> tuple[list[SimNode], SimNode]:
+    disks = world.spawn(servers)
+    (worker,) = world.spawn(1, data=None)
+    world.run_for(3.0)
+    give(world, worker, UNITS, per)
+    return disks, worker
+
+
+@pytest.mark.parametrize(("servers", "per"), [(1, None), (3, None), (2, 5.0)])
+def test_the_share_of_a_killed_worker_returns_without_demand(world: World, servers: int, per: float | None) -> None:
+    disks, worker = worker_with_all_units(world, servers, per)
+    worker.kill()
+    world.run_for(55.0)
+    assert not any(quota(disk, per).free for disk in disks)
+    world.run_for(30.0)
+    assert available(world, disks[-1], per) == UNITS
+
+
+def test_the_share_returns_although_the_server_restarts(world: World) -> None:
+    (server,), worker = worker_with_all_units(world, 1)
+    worker.kill()
+    world.run_for(30.0)
+    server.crash()
+    server.restart()
+    world.run_for(90.0)
+    assert available(world, server) == UNITS
+
+
+def test_a_worker_keeps_its_share_beside_half_of_the_disks(world: World) -> None:
+    (_, laptop), worker = worker_with_all_units(world, 2)
+    with world.partition([laptop], [host for host in world.nodes if host is not laptop]):
+        world.run_for(150.0)
+        assert available(world, laptop) == 0
+        assert quota(worker).free == UNITS
+        world.run_in(worker, quota(worker).take(UNITS))
+
+
+def test_a_worker_that_is_cut_off_stops_and_says_why(world: World) -> None:
+    disks, worker = worker_with_all_units(world, 1)
+    with world.partition([worker], disks):
+        world.run_for(20.0)
+        assert available(world, worker) == UNITS
+        world.run_for(40.0)
+        with pytest.raises(QuotaExceeded, match="needs a lease"):
+            world.run_in(worker, quota(worker).take())
+    world.run_for(30.0)
+    assert available(world, worker) == UNITS
+
+
+def test_a_mesh_without_disks_has_no_leases(world: World) -> None:
+    holder, other = world.spawn(2, data=None)
+    world.run_for(3.0)
+    give(world, holder, UNITS)
+    with world.partition([holder], [other]):
+        world.run_for(150.0)
+        assert (available(world, holder), available(world, other)) == (UNITS, 0)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_partition_overdraws_a_quota_or_loses_units(seed: int) -> None:
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        disks = world.spawn(rng.randint(1, 3))
+        workers = world.spawn(rng.randint(1, 2), data=None)
+        world.run_for(3.0)
+        events = events_of(*world.nodes)
+        team = workers[0].node.namespace("team")
+        team.quota("tokens").grant(60)
+        team.quota("jobs").grant(1)
+        tokens = QuotaChecker(world, 60)
+        jobs = QuotaChecker(world, 1)
+        is_over = False
+
+        async def work(host: SimNode) -> None:
+            own = host.node.namespace("team")
+            while not is_over:
+                with suppress(QuotaExceeded):
+                    async with own.quota("jobs").hold():
+                        with jobs.holding(host.name):
+                            await asyncio.sleep(0.9)
+                await asyncio.sleep(rng.uniform(0, 4))
+
+        async def spend(host: SimNode) -> None:
+            while not is_over:
+                with suppress(QuotaExceeded):
+                    await host.node.namespace("team").quota("tokens").take()
+                    tokens.take()
+                await asyncio.sleep(rng.uniform(0, 10))
+
+        clients = [world.start_in(host, client(host)) for host in world.nodes for client in (work, spend)]
+        world.run_for(rng.uniform(1, 10))
+        side = [*rng.sample(workers, rng.randint(1, len(workers))), *disks[1 : rng.randint(1, 2)]]
+        with world.partition(side, [host for host in world.nodes if host not in side]):
+            world.run_for(rng.choice([rng.uniform(55, 75), 120]))
+        world.run_for(30.0)
+        is_over = True
+        world.run_until(lambda: all(client.done() for client in clients), within=70.0)
+        for client in clients:
+            client.result()
+        assert not [event for event in events if event.name == "quota.overdrawn"]
+        rest = disks[0].node.namespace("team")
+        assert (rest.quota("tokens").limit, rest.quota("jobs").limit) == (60 - tokens.total, 1)
+        world.run_in(disks[0], rest.quota("tokens").take(60 - tokens.total, wait=30))
+        world.run_in(disks[0], rest.quota("jobs").take(wait=30))
