@@ -141,22 +141,23 @@ def test_a_lease_continues_after_a_power_cut_and_no_late_report_renews_it(durabl
     peer = start(table, disk, **config)
     hear(peer, {node: "down"}, durable)
     table.env.run_for(lease_s - 122)
-    assert peer.spaces.quorum.counted() == [node]
+    assert peer.spaces.quorum.is_expected(node)
     table.env.run_for(3)
-    assert not peer.spaces.quorum.counted()
+    assert not peer.spaces.quorum.is_expected(node)
     peer.crash()
     peer = start(table, disk, **config)
     hear(peer, {})
     table.env.run_for(31)  # the stored absence may be behind by half a minute
     peer.spaces.quorum.learn([(bytes(node), durable, 0)])
-    assert not peer.spaces.quorum.counted()
+    assert not peer.spaces.quorum.is_expected(node)
+    assert peer.spaces.quorum.counted() == [node] * durable
     assert peer.spaces.quorum.disks() == [node] * durable
 
 
 def test_a_member_that_is_known_only_from_a_report_counts_also_after_a_restart():
     table, disk = Table(), Disk()
     peer = start(table, disk, lease_s=100)
-    absent = [(NODES[0], True, 10), (NODES[1], False, 10), (NODES[2], True, 101), (peer.id, True, 0)]
+    absent = [(NODES[0], True, 10), (NODES[1], False, 10), (NODES[2], False, 101), (peer.id, True, 0)]
     inside.receive(peer.spaces, NODES[3], Durable(0, [], absent, [NODES[1]]))
     for _ in range(2):
         quorum = peer.spaces.quorum
