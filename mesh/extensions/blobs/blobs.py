@@ -22,13 +22,14 @@ from gossamer.mesh.core.extension import UNREACHED
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.blobs.batcher import PATIENCE_S
 from gossamer.mesh.extensions.blobs.cache import BlobCache
-from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name
+from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name, new_token, reference, split_reference
 from gossamer.mesh.extensions.blobs.confirmation import Confirmation
 from gossamer.mesh.extensions.blobs.download import Download
 from gossamer.mesh.extensions.blobs.listing import list_all
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, tombstone
-from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, list_names, locate, without_deleted
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, puts_of, tombstone
+from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, live_puts, locate
 from gossamer.mesh.extensions.blobs.names import DELETED, LIST
+from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Puts
 from gossamer.mesh.extensions.blobs.redundancy import Wanted
 from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
 from gossamer.mesh.extensions.blobs.shard import Shard
@@ -49,7 +50,7 @@ READER_POLL_S = 0.05  # while a FIFO has no reader
 
 @dataclass(frozen=True, slots=True)
 class BlobRef:
-    """A reference to a blob, valid on any node. ``str(ref)`` is its text form.
+    """A reference to one put of a blob, valid on any node. ``str(ref)`` is its text form.
 
     ``size`` is in bytes. ``copies`` is the number of members that had the blob on disk when ``put`` returned; it is 0
     in a listing.
@@ -59,6 +60,11 @@ class BlobRef:
     size: int
     copies: int
 
+    @property
+    def hash(self) -> str:
+        """The hash of the data, which is equal for equal data. As a reference, it stands for all puts of that data."""
+        return split_reference(self.name)[0]
+
     def __str__(self) -> str:
         return self.name
 
@@ -67,7 +73,7 @@ class Blobs:
     """Large values, stored on a few members under the hash of their content.
 
     Store one with ``ref = await node.blobs.put(data)``, and read it on any node with ``await node.blobs.get(ref)``.
-    ``async for ref in node.blobs`` lists all blobs.
+    ``async for ref in node.blobs`` lists the references of all blobs.
 
     A node caches the blobs that it has stored or read, also on its disk, up to ``blob_cache_bytes_max``. It reads them
     from there while their keepers are unreachable, unless they have expired or it has heard of their deletion.
@@ -100,28 +106,34 @@ class Blobs:
         A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
         ``OSError`` for a file that cannot be read.
 
-        Putting the same data again can extend ``keep``, but never shortens it. File objects and plain iterators are
-        read in threads, so they may block. They are read only once: if the member of a client fails meanwhile, this
-        raises ``MeshUnreachable``.
+        Each call returns a reference of its own, and the data stays while any of them needs it. File objects and plain
+        iterators are read in threads, so they may block. They are read only once: if the member of a client fails
+        meanwhile, this raises ``MeshUnreachable``.
         """
+        return await self._put_as(self._new_token(), data, copies, keep)
+
+    def _new_token(self) -> str:
+        return new_token(self._context.rng("references"))
+
+    async def _put_as(self, token: str, data: Data, copies: int, keep: float | timedelta | None) -> BlobRef:
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
             raise ValueError(f"copies must be an integer from 1 to {COPIES_MAX}, got {copies!r}")
         if (keep := to_seconds(keep)) is not None and not keep > 0:
             raise ValueError(f"keep must be a positive number of seconds or None, got {keep!r}")
-        return await self._put(as_stream(data), copies, keep)
+        return await self._put(token, as_stream(data), copies, keep)
 
-    async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+    async def _put(self, token: str, data: Data, copies: int, keep: float | None) -> BlobRef:
         self._context.rights.require(WRITE_BLOBS)
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
         if isinstance(data, AsyncIterable):
-            return await self._put_staged(data, copies, keep_ms)
+            return await self._put_staged(token, data, copies, keep_ms)
         source: Source = File(data, self._offload) if isinstance(data, str | os.PathLike) else Bytes(data)
         name = Fingerprint()
         async for part in source.parts():
             name.add(part)
-        return await self._send(source, name, copies, keep_ms)
+        return await self._send(token, source, name, copies, keep_ms)
 
-    async def _put_staged(self, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
+    async def _put_staged(self, token: str, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
         """Spool the data to this node's disk and then upload it, since its hash is known only at the end."""
         staged = Staged(self._context, f"{next(self._staged)}/")
         name = Fingerprint()
@@ -129,23 +141,26 @@ class Blobs:
             async for part in evenly(data):
                 name.add(part)
                 await staged.add(part)
-            return await self._send(staged, name, copies, keep_ms)
+            return await self._send(token, staged, name, copies, keep_ms)
         finally:
             await staged.clear()
 
-    async def _send(self, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> BlobRef:
+    async def _send(self, token: str, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> BlobRef:
         await self._wait_for_mesh()
-        upload = Upload(self._shard, source, name, copies, keep_ms)
-        ref = BlobRef(str(name), name.size, await upload.run())
-        self._shard.redundancy.on_sent(ref.name, Wanted(copies, upload.until_ms), ref.copies)
+        await self._context.catch_up()
+        if self._context.members.older():
+            token = ANONYMOUS  # a keeper of an earlier release would lose it
+        upload = Upload(self._shard, source, name, copies, keep_ms, token=token)
+        ref = BlobRef(reference(str(name), token), name.size, await upload.run())
+        self._shard.redundancy.on_sent(ref.hash, Wanted(copies, upload.until_ms), ref.copies)
         with suppress(OSError, MeshError):  # the blob is stored, even if its source can no longer be read
             await self._cache_source(source, ref, upload.until_ms)
         return ref
 
     async def _cache_source(self, source: Source, ref: BlobRef, until_ms: int) -> None:
-        if await self._cache.get(ref.name, until_ms) is not None:
+        if await self._cache.get(ref.hash, until_ms) is not None:
             return
-        with self._cache.reserve(ref.name, ref.size, until_ms) as entry:
+        with self._cache.reserve(ref.hash, ref.size, until_ms) as entry:
             if entry is None:
                 return
             name = Fingerprint()
@@ -156,7 +171,7 @@ class Blobs:
                     kept.append(part)
                     if name.size > ref.size:
                         break
-            if str(name) == ref.name:  # a file may have changed since it was sent
+            if str(name) == ref.hash:  # a file may have changed since it was sent
                 await self._cache.add(entry, kept)
 
     async def confirm(self, timeout: float | timedelta | None = 30.0) -> None:
@@ -182,19 +197,17 @@ class Blobs:
     # -- deleting ----------------------------------------------------------------------------------------------------
 
     async def delete(self, ref: BlobRef | str) -> bool:
-        """Remove a blob from all members, however often it was put. Returns whether there was anything to remove.
+        """Delete a reference. Returns whether an online member had it.
 
-        A keeper that is offline removes its copy when it returns. The same data can be put again. Raises
-        ``KeepersUnreachable`` and ``BlobNotDeleted``.
+        The data is removed from all members with the last reference to it. Pass ``ref.hash`` to remove it however
+        often it was put. A keeper that is offline removes its copy when it returns, after any time. The same data can
+        be put again. Raises ``KeepersUnreachable``, ``BlobNotDeleted`` and ``BlobDamaged``.
 
         Until an offline keeper learns of the delete, the nodes that reach it can still read the blob. So can a node
         that has missed the delete and has the blob in its cache, while a keeper is offline and no online member knows
-        of the delete. A put on the other side of a network partition wins over the delete.
-
-        If the only copies are on members that stopped without handing them over, or on offline ones with
-        ``keeper=False``, this can return False although the blob stays. The node logs a warning that names them.
+        of the delete. A later put on the other side of a network partition wins over the delete of a hash.
         """
-        id = name_of(ref)
+        id, token = split_reference(name_of(ref))
         self._context.rights.require(WRITE_BLOBS)
         await self._wait_for_mesh()
         shard = self._shard
@@ -209,55 +222,54 @@ class Blobs:
             raise KeepersUnreachable(id, unreached)
         # An upload has no epoch before its first part, so a tombstone just above it would remove no offline copy.
         written = [header for header in found.headers.values() if header.epoch != UNOWNED]
-        if not found.damaged and all(map(is_tombstone, written)):
-            if unreached and not written:
-                raise KeepersUnreachable(id, unreached)
-            self._warn_of_offline_copies(id)  # also beside a tombstone, since the data may have been put again
-            shard.redundancy.forget([id])
-            if written:  # a member may have been offline during the delete that left these tombstones
-                await self._discard_from_caches(id)
-            else:
-                await self._cache.discard(id)
-            return False
-        self._context.dangers.begin(self._danger_of_delete(ref))
+        known = found.puts
+        if unreached and not written and not found.damaged and token not in known.released:
+            raise KeepersUnreachable(id, unreached)
+        if token and found.damaged and not written:
+            raise BlobDamaged(id, found.damaged)  # without a header, other puts of the data are unknown
         # The epoch comes from the copies and not from a clock, so it is below that of every later put.
-        epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
-        now = self._context.now_ms()
+        epoch = max((header.epoch for header in found.headers.values()), default=UNOWNED)[0] + 1
+        is_stored = bool(found.damaged) or not all(map(is_tombstone, written))
+        if not is_stored:
+            if not absent_writers(self._context):
+                await self._forget(id, is_known=bool(written or known.released))
+                return False
+            # A member that has stopped alone, or has ``keeper=False``, may have the only copy, of an unknown epoch.
+            epoch = max(epoch, self._context.now_ms())
+        deletes = Puts(released={token: epoch}) if token else Puts(deleted=epoch)
+        remaining = Puts.join([known, deletes])
+        may_be_live = bool(found.damaged) or ANONYMOUS in known.live
+        was_there = is_stored and (not token or token in known.live or (may_be_live and token not in known.released))
+        if was_there:
+            self._context.dangers.begin(self._danger_of_delete(ref))
         best = found.best
-        header = tombstone(Header(BLOB, id, COPIES if best is None else best.copies, epoch))
+        await self._send_tombstone(tombstone(id, COPIES if best is None else best.copies, deletes), found, holders)
+        if not remaining.live:
+            await self._forget(id, is_known=True)
+        return was_there
+
+    async def _send_tombstone(self, header: Header, found: Lookup, holders: list[NodeId]) -> None:
+        id = header.id
+        shard = self._shard
+        placement = shard.placement
+        has_disk = placement.has_disk
         members = [*dict.fromkeys(placement.keepers(id, COPIES) + sorted(holders))]
         needs_disk = any(map(has_disk, [*found.answers, *members]))
         first = [each for each in members if has_disk(each) or not needs_disk]
-        request = Extend(header, 0, b"", [FIRST], now)
+        request = Extend(header, 0, b"", [FIRST], self._context.now_ms())
         answers = await shard.batcher.ask_all(first, request)
         if not any(each.code == DONE for each in answers.values()):
             if not first or len(answers) < len(first):
                 raise KeepersUnreachable(id, first or placement.away)
             raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
         await shard.batcher.ask_all([each for each in members if each not in first], request)
-        shard.redundancy.forget([id])
-        await self._discard_from_caches(id)
-        return True
 
-    async def _discard_from_caches(self, id: str) -> None:
+    async def _forget(self, id: str, *, is_known: bool) -> None:
+        """Discard a deleted blob from the cache here, and from all others if it ``is_known`` to have existed."""
+        self._shard.redundancy.forget([id])
         others = [peer.id for peer in self._context.peers.values() if peer.is_present and peer.id != self._context.id]
-        await asyncio.gather(self._cache.discard(id), *(self._report_delete(member, id) for member in others))
-
-    def _warn_of_offline_copies(self, id: str) -> None:
-        """A keeper that has stopped while it was alone still has its blobs, and looks like one that has handed over.
-
-        A device with ``keeper=False`` also has the blobs that it has put offline.
-
-        An error would break each program that deletes an expired blob while some member is switched off. A tombstone
-        would have to take its epoch from the clock, and could then remove a put that must win over this delete.
-        """
-        if absent := absent_writers(self._context):
-            log.warning(
-                "nothing was deleted, since no online member stores %s. It may be on %s: delete it again when that "
-                "is online, or retire a member that will not return",
-                id,
-                list_names(self._context, absent),
-            )
+        reports = [self._report_delete(member, id) for member in others] if is_known else []
+        await asyncio.gather(self._cache.discard(id), *reports)
 
     async def _report_delete(self, member: NodeId, id: str) -> None:
         """Invalidate the cache of ``member``, which would otherwise serve the blob while no keeper is reachable."""
@@ -266,6 +278,8 @@ class Blobs:
 
     def _danger_of_delete(self, ref: BlobRef | str) -> Danger:
         loss = "all copies of the blob are removed, also for other programs that have put the same data"
+        if split_reference(name_of(ref))[1]:
+            loss = "this reference ends, and all copies of the blob are removed unless it has another one"
         return Danger("blob.deleted", {"blob": name_of(ref), "namespace": self._context.namespace}, [loss])
 
     # -- getting -----------------------------------------------------------------------------------------------------
@@ -293,14 +307,18 @@ class Blobs:
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
-        id = name_of(ref)
+        id, token = split_reference(name_of(ref))
         await self._wait_for_mesh()
         count = 0
         try:
-            async with aclosing(self._read_online(id)) as parts:
-                async for data in parts:
-                    count += 1
-                    yield data
+            # The keepers are asked also for a cached blob, which may have been deleted.
+            header = await locate(self._shard, id, token)
+            if token not in puts_of(header).released:
+                async with aclosing(self._read_online(header)) as parts:
+                    async for data in parts:
+                        count += 1
+                        yield data
+                return
         except (KeepersUnreachable, UnknownBlob) as failed:
             self._context.require_current(self._taken_for)
             # A tombstone or the expiry removes the cached copy. Otherwise it stays, since it may be the last one.
@@ -312,10 +330,11 @@ class Blobs:
                 raise
             for data in cached[count:]:  # all copies of a blob have the same parts
                 yield data
+        else:
+            raise UnknownBlob(name_of(ref), "it was deleted")
 
-    async def _read_online(self, id: str) -> AsyncGenerator[bytes, None]:
-        # The keepers are asked also for a cached blob, which may have been deleted.
-        header = await locate(self._shard, id)
+    async def _read_online(self, header: Header) -> AsyncGenerator[bytes, None]:
+        id = header.id
         cached = await self._cache.get(id, header.until_ms)
         # The first read downloads it even so, or its author would never learn that the keepers' copies are damaged.
         if cached is not None and self._cache.was_downloaded(id):
@@ -346,8 +365,10 @@ class Blobs:
         if self._context.joining.misses_mesh():
             log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)
-        async for header in without_deleted(self._shard, [header for header in headers if header.closed_ms]):
-            yield BlobRef(header.id, header.head["size"], 0)
+        async for header, puts in live_puts(self._shard, [header for header in headers if header.closed_ms]):
+            # A program that deletes what it does not know must not get a hash that also stands for other references.
+            for token in puts.tokens or puts.live:
+                yield BlobRef(reference(header.id, token), header.head["size"], 0)
 
 
 def for_namespace(blobs: Blobs, namespace: str) -> Blobs:
@@ -369,7 +390,7 @@ async def _open_output(path: str | os.PathLike[str]) -> OutputFile:
 def name_of(ref: BlobRef | str) -> str:
     """The text form of ``ref``. Raises ``ValueError``."""
     id = str(ref)
-    if not is_name(id):
+    if not is_name(split_reference(id)[0]):
         hint = "; annotate the step or parameter as `BlobRef`, or pass `str(ref)`" if isinstance(ref, dict) else ""
         raise ValueError(f"a blob reference must look like {Fingerprint()}, got {id!r:.80}{hint}")
     return id

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import base64
+import re
 import zlib
 from hashlib import blake2b
+from random import Random
 
 from gossamer.transport.packing import PAYS, is_worth
 
@@ -15,6 +17,8 @@ PLAIN = b"\0"
 PACKED = b"\1"
 HASH_BYTES = 20
 PREFIX = "blob-"
+TOKEN_BYTES = 10  # of the random part of a reference
+_TOKEN = re.compile("[a-z2-7]{16}")
 
 
 class Fingerprint:
@@ -40,6 +44,21 @@ class Fingerprint:
 def is_name(text: str) -> bool:
     rest = text.removeprefix(PREFIX)
     return rest != text and len(rest) == HASH_BYTES * 8 // 5 and rest.isascii() and rest.isalnum() and rest.islower()
+
+
+def new_token(rng: Random) -> str:
+    """Return the part of a reference that tells its put from others of the same data."""
+    return base64.b32encode(rng.randbytes(TOKEN_BYTES)).decode().lower()
+
+
+def reference(name: str, token: str) -> str:
+    return f"{name}-{token}" if token else name
+
+
+def split_reference(text: str) -> tuple[str, str]:
+    """Return the hash and the token, which is empty for a bare hash."""
+    name, _, token = text.rpartition("-")
+    return (name, token) if _TOKEN.fullmatch(token) else (text, "")
 
 
 def pack(data: bytes) -> bytes:

@@ -10,6 +10,7 @@ from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.errors import MeshUnreachable
 from gossamer.mesh.control.session import Kind, Lost
 from gossamer.mesh.extensions.blobs.blobs import BlobRef, Blobs, Data, name_of
+from gossamer.mesh.extensions.blobs.chunks import new_token
 from gossamer.mesh.extensions.blobs.control import BlobConfirm, BlobDelete, BlobGet, BlobList, BlobUpload
 from gossamer.mesh.extensions.blobs.sources import Bytes, File, evenly
 from gossamer.transport.offload import offloaded
@@ -23,9 +24,12 @@ class RemoteBlobs(Blobs):
         self._namespace = namespace
         self._offload = lambda work: offloaded(connection().env, work)
 
-    async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+    def _new_token(self) -> str:
+        return new_token(self._connection().env.rng("references"))
+
+    async def _put(self, token: str, data: Data, copies: int, keep: float | None) -> BlobRef:
         connection = self._connection()
-        request = BlobUpload(copies, keep, namespace=self._namespace)
+        request = BlobUpload(copies, keep, token, namespace=self._namespace)
         attempt = connection.attempt()
         while True:
             with attempt:

@@ -64,7 +64,7 @@ class BlobGet(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-g
 
 
 class BlobDelete(BlobRequest, DangerousRequest, frozen=True, tag="blob-delete"):
-    """Remove a blob from all members; answered with whether there was one."""
+    """Delete a reference, or all of a hash; answered with whether there was one."""
 
     for_clients = True
     right = WRITE_BLOBS
@@ -87,9 +87,11 @@ class BlobUpload(BlobRequest, ControlUpload, frozen=True, tag="blob-upload"):
 
     copies: int = 2
     keep: float | None = None
+    # The client chooses it, so an upload that it repeats on another member is still one put.
+    token: Annotated[str, Meta(pattern=r"\A([a-z2-7]{16})?\Z")] = ""
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        ref = await self.blobs(node).put(items, self.copies, keep=self.keep)
+        ref = await self.blobs(node)._put_as(self.token, items, self.copies, self.keep)
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
@@ -107,7 +109,7 @@ class BlobConfirm(BlobRequest, ControlStream, frozen=True, tag="blob-confirm"):
 
 
 class BlobList(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-list"):
-    """The name and the size of each blob."""
+    """Each reference, and the size of its blob."""
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         async for each in self.blobs(node):
@@ -120,12 +122,17 @@ class LargestBlobs(ControlQuery, frozen=True, tag="largest-blobs"):
     limit: Limit = 100
 
     async def answer(self, node: CoreNode) -> Any:
+        from gossamer.mesh.extensions.blobs.chunks import split_reference
+
         context = BlobsExtension.of(node).context
-        rows = [
-            {"ref": ref, "bytes": size, "namespace": namespace}
+        sizes = {
+            (namespace, split_reference(ref)[0]): size
             for namespace in dict.fromkeys(("default", *context.private))
             if context.rights.may_see(namespace) and context.rights.may_see(namespace, context.id)
             async for ref, size in BlobList(namespace=namespace).items(node)
+        }
+        rows: list[dict[str, Any]] = [
+            {"ref": ref, "bytes": size, "namespace": namespace} for (namespace, ref), size in sizes.items()
         ]
         largest = heapq.nlargest(self.limit, rows, key=lambda row: row["bytes"])
         return {"rows": largest, "count": len(rows), "bytes": sum(row["bytes"] for row in rows)}

@@ -130,12 +130,12 @@ class BlobsExtension(Extension):
         shard = self._shard
         if shard is None:
             return
-        from gossamer.mesh.extensions.blobs.log import is_complete
+        from gossamer.mesh.extensions.blobs.log import is_complete, puts_of
 
         await shard.loaded.wait()
         # ``seq`` has the order of ``supersedes``.
         async for header in shard.store.tombstones():  # each shows that earlier copies are not needed
-            yield StoredItem(f"blob {header.id}", 2 * header.epoch[0], until_ms=0)
+            yield StoredItem(f"blob {header.id}", 2 * puts_of(header).last_delete, until_ms=0)
         async for header in shard.store.headers():
             if is_complete(header) and header.id not in shard.store.damaged:
                 epoch, _ = header.epoch

@@ -17,13 +17,13 @@ from gossamer.mesh.extensions.blobs.log import (
     is_complete,
     is_deleted,
     is_tombstone,
+    joined,
     lacks,
-    last_delete,
     local_until,
+    puts_of,
     rank,
     tombstone,
     version,
-    with_delete,
 )
 from gossamer.mesh.extensions.blobs.record_store import HIGH_WATER, RecordStore, encoded_size
 from gossamer.mesh.extensions.blobs.wire import (
@@ -157,7 +157,7 @@ class Keeper:
         """Take the next parts of an upload."""
         if is_complete(header):
             return await self._append_again(header, new)
-        answer = await self._append(header, replace(new, head=with_delete(new.head, new, header)))
+        answer = await self._append(header, replace(new, head=joined(new, header).write(new.head)))
         if answer.code == DONE:
             self._upload_advanced.notify_all()
             self._use(new.id)
@@ -215,6 +215,17 @@ class Keeper:
         if not header.closed_ms or until > header.until_ms:
             header.closed_ms = now
             header.until_ms = until
+        self._limit_expiry(header)
+
+    def _limit_expiry(self, header: Header) -> None:
+        """Keep a complete copy for no longer than its remaining puts may need it, since a deleted one set the time."""
+        puts = puts_of(header)
+        now = max(1, self._clock())
+        if puts.live and puts.digest:
+            until = now + max(put.keep_ms for put in puts.live.values())
+            if until < header.until_ms:
+                header.closed_ms = now
+                header.until_ms = until
 
     async def _append_again(self, header: Header, new: Append) -> Answer:
         """Handle a second put of a complete copy: store the parts that are damaged here."""
@@ -294,8 +305,10 @@ class Keeper:
         """Whether this keeper can neither take the copy nor vouch for its own."""
         if mine is None and theirs.id in self._store.damaged:
             return True  # a tombstone too: without the header it is not known which of the two is newer
-        if is_tombstone(theirs) or (mine is not None and is_tombstone(mine) and mine.epoch > theirs.epoch):
+        if is_tombstone(theirs):
             return False
+        if mine is not None and is_tombstone(mine) and (mine.epoch > theirs.epoch or puts_of(mine).released):
+            return False  # the sender may have to learn of a delete
         if theirs.id in self._store.damaged:
             return True
         return not is_complete(mine) and not self._fits(
@@ -303,27 +316,29 @@ class Keeper:
         )
 
     def _join(self, mine: Header, theirs: Header | Append) -> None:
+        head = joined(mine, theirs).write(mine.head)
         if mine.closed_ms and theirs.closed_ms and is_deleted(mine, theirs):
             mine.until_ms = 0  # the data is the same, but only the puts after the delete say how long it stays
             if isinstance(theirs, Header):
                 mine.copies = theirs.copies
-        mine.head = with_delete(mine.head, mine, theirs)
+        mine.head = head
 
     async def _extend(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
         theirs = more.header
         if is_tombstone(theirs):
             return await self._store_tombstone(more, mine)
         if mine is not None and is_tombstone(mine):
-            if not theirs.closed_ms or mine.epoch > theirs.epoch:
+            if not theirs.closed_ms or is_deleted(theirs, mine):
                 return Answer(FENCED, mine.chain, copy(mine))
             if not more.lines:  # the blob was put again, on other members
-                self._store.remove(mine)
+                if not puts_of(mine).has_deletes_beyond(puts_of(theirs)):
+                    self._store.remove(mine)
                 return Answer(MISSING)
             if more.after <= mine.seq:
                 mine.copies = theirs.copies
-        elif mine is not None and is_deleted(theirs, mine):
+        elif mine is not None and theirs.closed_ms and is_deleted(theirs, mine):
             return Answer(FENCED, mine.chain, copy(mine))
-        more = replace(more, header=replace(theirs, head=with_delete(theirs.head, theirs, mine)))
+        more = replace(more, header=replace(theirs, head=joined(theirs, mine).write(theirs.head)))
         if mine is not None and is_complete(mine):
             await self._fill(mine, more.after, more.lines)
         elif not self._store.has_space(theirs.size - self._store.sizes.get(theirs.id, 0)):
@@ -373,15 +388,23 @@ class Keeper:
         return Answer(DONE, mine.chain, copy(mine))
 
     async def _store_tombstone(self, more: Extend, mine: Header | None) -> Answer:
-        """Replace the copy with the tombstone. A copy from a later put stays, and only records the delete."""
+        """Replace the copy with the tombstone. A copy with another put stays, and only records the delete."""
         theirs = more.header
-        if mine is None or theirs.epoch > mine.epoch:
+        puts = joined(mine, theirs)
+        if mine is None and theirs.id in self._store.damaged and puts.released:
+            return Answer(MISSING, is_damaged=True)  # the copy here may have other puts
+        if mine is None or is_tombstone(mine):
+            is_ended = True
+        else:
+            is_ended = not puts.live if is_complete(mine) else theirs.epoch > mine.epoch
+        if mine is None or is_ended:
             await self._store.purge(theirs.id)
             self._incoming.end(theirs.id)
-            mine = tombstone(theirs)
+            mine = tombstone(theirs.id, theirs.copies, puts)
             self._store.put(mine, 0)
-        elif last_delete(theirs) > last_delete(mine):
-            self._join(mine, theirs)
+        elif puts.has_deletes_beyond(puts_of(mine)):
+            mine.head = puts.write(mine.head)
+            self._limit_expiry(mine)
             self._store.put(mine, mine.seq)
         return Answer(DONE, mine.chain, copy(mine))
 

@@ -10,6 +10,8 @@ good. Each put raises its epoch. A delete leaves a tombstone with an epoch just 
 removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun.
 It never expires, since a keeper may return with its copy after any time.
 
+A delete of one put leaves a tombstone that names it, and whose epoch ends no other put (``puts.py``).
+
 A put that replaces a tombstone records that delete in the ``head`` of its copies. Copies from before the delete add
 nothing to them, and they become the tombstone again when they expire.
 """
@@ -18,8 +20,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from hashlib import blake2b
-from typing import Any
 
+from gossamer.mesh.extensions.blobs.puts import Put, Puts
 from gossamer.mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Version
 
 BLOB = "blob"  # the kind of a blob's record
@@ -57,36 +59,42 @@ def is_tombstone(copy: Header | Version | None) -> bool:
     return copy is not None and not copy.closed_ms and copy.until_ms > 0
 
 
-def tombstone(blob: Header) -> Header:
-    """The tombstone with the id and the epoch of ``blob``."""
-    return Header(blob.kind, blob.id, blob.copies, blob.epoch, seq=1, chain=FIRST.chain, until_ms=FOREVER_MS)
+def tombstone(id: str, copies: int, deletes: Puts) -> Header:
+    """The tombstone that records ``deletes``."""
+    head = Puts(released=deletes.released).write({})
+    return Header(BLOB, id, copies, (deletes.deleted, ""), seq=1, chain=FIRST.chain, head=head, until_ms=FOREVER_MS)
 
 
-def last_delete(copy: Header | Append | None) -> int:
-    """The epoch number of the latest delete that a blob's copy, part or tombstone knows of; 0 if there is none."""
+def puts_of(copy: Header | Append | None) -> Puts:
+    """The puts and deletes that a blob's copy, part or tombstone knows of. An unfinished upload has no put yet."""
     if copy is None:
-        return 0
+        return Puts()
+    keep_ms = FOREVER_MS if copy.until_ms == FOREVER_MS else max(0, copy.until_ms - copy.closed_ms)
+    puts = Puts.read(copy.head, Put(copy.epoch[0], keep_ms))
+    if not copy.closed_ms:
+        puts.live = {}
     if isinstance(copy, Header) and is_tombstone(copy):
-        return copy.epoch[0]
-    number = copy.head.get("deleted")
-    return number if type(number) is int and 0 < number <= FOREVER_MS else 0
+        puts.deleted = copy.epoch[0]
+    return puts
 
 
-def with_delete(head: dict[str, Any], *copies: Header | Append | None) -> dict[str, Any]:
-    """``head`` with the latest delete that any of ``copies`` knows of."""
-    number = max(map(last_delete, copies), default=0)
-    return {**head, "deleted": number} if number else head
+def joined(*copies: Header | Append | None) -> Puts:
+    return Puts.join(map(puts_of, copies))
 
 
 def is_deleted(copy: Header, other: Header | Append | None) -> bool:
-    """Whether ``other`` knows of a delete that came after the latest put of ``copy``."""
-    return copy.epoch[0] < last_delete(other)
+    """Whether ``other`` knows of deletes that end all puts of the complete ``copy``."""
+    return puts_of(other).ends(puts_of(copy))
 
 
 def supersedes(one: Header, other: Header) -> bool:
     """Whether a reader that has found both copies uses ``one``."""
+    if is_tombstone(one) and is_complete(other):
+        return is_deleted(other, one)
+    if is_complete(one) and is_tombstone(other):
+        return not is_deleted(one, other)
     if is_tombstone(one) or is_tombstone(other) or (is_complete(one) and is_complete(other)):
-        return (one.epoch, one.closed_ms > 0) > (other.epoch, other.closed_ms > 0)
+        return one.epoch > other.epoch
     return rank(one) > rank(other)
 
 
@@ -103,7 +111,9 @@ def local_until(copy: Header | Version | Append, sender_ms: int, now_ms: int) ->
 def version(header: Header) -> Version:
     """Summarize a copy, so that another keeper can compare it with its own."""
     log = header.last, header.seq, header.chain
-    return Version(header.id, header.closed_ms, *log, header.epoch, 0, header.until_ms, header.size)
+    return Version(
+        header.id, header.closed_ms, *log, header.epoch, puts_of(header).digest, header.until_ms, header.size
+    )
 
 
 def lacks(mine: Header | None, theirs: Version) -> bool:
@@ -113,13 +123,15 @@ def lacks(mine: Header | None, theirs: Version) -> bool:
     """
     if mine is None:
         return True
+    has_other_puts = theirs.puts != puts_of(mine).digest
     if is_tombstone(theirs):
-        return theirs.epoch > mine.epoch or mine.closed_ms > 0
+        return theirs.epoch > mine.epoch or mine.closed_ms > 0 or has_other_puts
     if is_tombstone(mine):
         return theirs.closed_ms > 0
     offered = theirs.closed_ms > 0, theirs.last, theirs.seq, theirs.chain
     return (
         (offered > rank(mine) and not is_complete(mine))
         or theirs.epoch > mine.epoch
+        or (mine.closed_ms > 0 and has_other_puts)
         or (mine.closed_ms > 0 and theirs.until_ms > mine.until_ms + SLACK_MS)
     )

@@ -5,12 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from itertools import compress
+from itertools import filterfalse
 
 from msgspec.structs import replace
 
 from gossamer.mesh.core.extension import UNREACHED, Context
-from gossamer.mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until, supersedes
+from gossamer.mesh.extensions.blobs.log import (
+    is_complete,
+    is_tombstone,
+    joined,
+    local_until,
+    puts_of,
+    supersedes,
+    tombstone,
+)
+from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Puts
 from gossamer.mesh.extensions.blobs.shard import Shard
 from gossamer.mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
 from gossamer.mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
@@ -50,12 +59,25 @@ class Lookup:
         return [member for member, each in self.answers.items() if each.is_damaged]
 
     @property
+    def puts(self) -> Puts:
+        return joined(*self.headers.values())
+
+    @property
+    def live(self) -> dict[NodeId, Header]:
+        """The complete copies with a put that no member knows to be deleted."""
+        puts = self.puts
+        return {member: header for member, header in self.complete.items() if not puts.ends(puts_of(header))}
+
+    @property
     def best(self) -> Header | None:
-        """The header that supersedes all others."""
+        """The header that supersedes all others. A tombstone has the deletes of all members."""
         best = None
-        for each in sorted(self.headers.values(), key=is_complete):
-            if best is None or supersedes(each, best):
-                best = each
+        for header in self.live.values() or filterfalse(is_complete, self.headers.values()):
+            if best is None or supersedes(header, best):
+                best = header
+        if self.headers and (best is None or is_tombstone(best)):
+            first = next(iter(self.headers.values()))
+            return tombstone(first.id, first.copies, self.puts)
         return best
 
     @property
@@ -65,16 +87,14 @@ class Lookup:
 
     def until_ms(self, now_ms: int) -> int:
         """When the last copy that no delete has ended expires, by this node's clock. 0 if there is none."""
-        times = [
-            local_until(header, self.answers[member].now_ms, now_ms)
-            for member, header in self.complete.items()
-            if not any(is_deleted(header, other) for other in self.headers.values())
-        ]
+        times = [local_until(header, self.answers[member].now_ms, now_ms) for member, header in self.live.items()]
         return max(times, default=0)
 
 
-async def locate(shard: Shard, id: str) -> Header:
-    """The header of a complete copy, with the blob's expiry by this node's clock.
+async def locate(shard: Shard, id: str, token: str = ANONYMOUS) -> Header:
+    """The header of a complete copy, with the puts of all copies, and the blob's expiry by this node's clock.
+
+    ``token`` is that of the reference which the caller has.
 
     Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``.
     """
@@ -87,8 +107,11 @@ async def locate(shard: Shard, id: str) -> Header:
         if found.best is None and any(map(shard.context.is_congested, found.silent)):
             found = await Lookup.ask(shard, id, placement.online, is_needed=True)
         if (best := found.best) is not None and is_complete(best):
-            return replace(best, until_ms=found.until_ms(shard.context.now_ms()))
-        if found.is_deleted:
+            return replace(best, head=found.puts.write(best.head), until_ms=found.until_ms(shard.context.now_ms()))
+        released = found.puts.released
+        # The deletes of other puts say nothing about this one, which an offline member may have.
+        is_known = not released or token in released or not (found.silent or absent_writers(shard.context))
+        if found.is_deleted and is_known:
             await shard.on_deleted(id)
             raise UnknownBlob(id, "it was deleted")
         unasked = [member for member in placement.online if member not in found.answers]  # silent, or just returned
@@ -105,7 +128,8 @@ async def locate(shard: Shard, id: str) -> Header:
     placement.require_members(id)
     if context.joining.misses_mesh():
         raise KeepersUnreachable(id, [], UNREACHED)
-    why = "it was never put, was deleted, or has expired" if best is None else "its upload was not completed"
+    is_upload = best is not None and not is_tombstone(best)
+    why = "its upload was not completed" if is_upload else "it was never put, was deleted, or has expired"
     error = UnknownBlob(id, why)
     if absent:
         error.args = (
@@ -136,23 +160,22 @@ async def find_deletes(shard: Shard, ids: Sequence[str]) -> list[NodeId]:
     return sorted(silent)
 
 
-async def without_deleted(shard: Shard, blobs: Sequence[Header]) -> AsyncIterator[Header]:
-    """Yield those of ``blobs`` that no keeper knows to be deleted.
+async def live_puts(shard: Shard, blobs: Sequence[Header]) -> AsyncIterator[tuple[Header, Puts]]:
+    """Yield each of ``blobs`` with its puts that no keeper knows to be deleted.
 
     Members do not list their tombstones, which may far outnumber their blobs.
     """
     silent: set[NodeId] = set()
 
-    async def exists(blob: Header) -> bool:
+    async def ask(blob: Header) -> tuple[Header, Puts]:
         holders = shard.placement.holders(blob.id, COPIES)
         found = await Lookup.ask(shard, blob.id, [member for member in holders if member not in silent])
         silent.update(found.silent)
-        return not any(is_deleted(blob, other) for other in found.headers.values()) or is_complete(found.best)
+        return blob, joined(blob, *found.headers.values())
 
     for start in range(0, len(blobs), CHECKED_AT_ONCE):
-        batch = blobs[start : start + CHECKED_AT_ONCE]
-        for blob in compress(batch, await asyncio.gather(*map(exists, batch))):
-            yield blob
+        for answer in await asyncio.gather(*map(ask, blobs[start : start + CHECKED_AT_ONCE])):
+            yield answer
 
 
 def absent_writers(context: Context) -> list[NodeId]:

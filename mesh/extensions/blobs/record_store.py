@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import Any
 
 from gossamer.mesh.base.errors import StorageFault
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, last_delete, tombstone
+from gossamer.mesh.extensions.blobs.log import FIRST, FOREVER_MS, is_tombstone, puts_of, tombstone
 from gossamer.mesh.extensions.blobs.wire import Header, Line, Row, decode_line, decode_row, encode
 from gossamer.mesh.extensions.storage.clock_steps import KeeperClock
 from gossamer.mesh.extensions.storage.id_filter import IdFilter
@@ -86,7 +86,7 @@ class RecordStore:
         """Load the open records from disk."""
         async for row in self._rows("o/"):
             if is_tombstone(row.header):  # formats before 7 keep them here, with an expiry
-                self._put_tombstone(tombstone(row.header))
+                self._put_tombstone(tombstone(row.header.id, row.header.copies, puts_of(row.header)))
                 self.buffer.flush()
             elif row.header.id not in self._open:
                 self._open[row.header.id] = row.header
@@ -323,9 +323,9 @@ class RecordStore:
     def expire(self, header: Header) -> None:
         """Remove a record whose time is over. A blob that replaced a tombstone leaves that tombstone."""
         self.remove(header)
-        if number := last_delete(header):
-            deleted = Header(BLOB, header.id, header.copies, (number, ""))
-            self._put_tombstone(tombstone(deleted))
+        puts = puts_of(header)
+        if puts.deleted or puts.released:
+            self._put_tombstone(tombstone(header.id, header.copies, puts))
             self._on_tombstone()
 
     async def purge(self, id: str) -> None:

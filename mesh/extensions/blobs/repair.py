@@ -32,11 +32,12 @@ from gossamer.mesh.extensions.blobs.log import (
     is_complete,
     is_deleted,
     is_tombstone,
-    last_delete,
+    joined,
+    puts_of,
     rank,
     supersedes,
+    tombstone,
     version,
-    with_delete,
 )
 from gossamer.mesh.extensions.blobs.placement import Placement
 from gossamer.mesh.extensions.blobs.record_store import RecordStore
@@ -133,8 +134,10 @@ class Repair:
             if mine is None:
                 return Outcome.PENDING
             if theirs is not None and _is_obsolete(mine, theirs):
-                if is_tombstone(mine) and last_delete(mine) > last_delete(theirs):  # that copy must record the delete
-                    answer = await self._batcher.ask(member, Extend(mine, 0, b"", [FIRST], self._context.now_ms()))
+                deletes = joined(mine, theirs)
+                if deletes.has_deletes_beyond(puts_of(theirs)):  # that member must record them
+                    request = Extend(tombstone(id, mine.copies, deletes), 0, b"", [FIRST], self._context.now_ms())
+                    answer = await self._batcher.ask(member, request)
                     if not isinstance(answer, Answer) or answer.code != DONE:
                         break
                 await self._keeper.drop(mine)
@@ -462,9 +465,9 @@ class Repair:
 
 
 def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
-    """Return a message that gives the complete blob ``theirs`` the epoch, expiry, copies and delete of ``mine``."""
+    """Return a message that gives the complete blob ``theirs`` the epoch, expiry, copies and puts of ``mine``."""
     header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
-    header.head = with_delete(theirs.head, mine)
+    header.head = joined(theirs, mine).write(theirs.head)
     return Extend(header, theirs.seq, theirs.chain, [], now_ms)
 
 

@@ -11,7 +11,7 @@ from itertools import count
 from gossamer.mesh.base.errors import MeshError, StorageFault
 from gossamer.mesh.base.waits import wait_for_event
 from gossamer.mesh.extensions.blobs.chunks import Fingerprint, unpack
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, puts_of, supersedes
 from gossamer.mesh.extensions.blobs.lookup import Lookup
 from gossamer.mesh.extensions.blobs.shard import Shard
 from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
@@ -126,7 +126,8 @@ class Scrubber:
             return False
         rebuilt = await self._rebuild(id)
         best = found.best
-        if best is not None and is_tombstone(best) and (rebuilt is None or supersedes(best, rebuilt)):
+        # Its puts were lost with the header, so only the epoch shows whether the last delete has seen this copy.
+        if is_tombstone(best) and (rebuilt is None or rebuilt.epoch[0] < puts_of(best).last_delete):
             await self._shard.keeper.discard(id)
             return False
         if rebuilt is None:

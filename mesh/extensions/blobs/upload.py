@@ -11,8 +11,9 @@ from functools import partial
 
 from gossamer.mesh.extensions.blobs.batcher import Outcome
 from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES, Fingerprint, pack
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete, is_tombstone, with_delete
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete, is_tombstone, joined
 from gossamer.mesh.extensions.blobs.lookup import PAUSES_S, Lookup
+from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Put, Puts
 from gossamer.mesh.extensions.blobs.repair import renewal
 from gossamer.mesh.extensions.blobs.shard import Shard
 from gossamer.mesh.extensions.blobs.sources import Source
@@ -54,6 +55,7 @@ class Upload:
     """One ``put``. It makes attempts until enough members have the blob, or no other can take it.
 
     ``epoch`` orders it among deletes, in place of the clock. ``labels`` are stored in the header of a new copy.
+    ``token`` lets a delete end this put alone.
     """
 
     def __init__(
@@ -66,6 +68,7 @@ class Upload:
         *,
         epoch: int | None = None,
         labels: Mapping[str, str] | None = None,
+        token: str = ANONYMOUS,
     ) -> None:
         self._shard = shard
         self._context = shard.context
@@ -75,6 +78,7 @@ class Upload:
         self._id = str(name)
         self._copies = copies
         self._keep_ms = keep_ms
+        self._token = token
         self._head = {"size": name.size, **(labels or {})}
         # The clock only matters where this put cannot reach the tombstone of an earlier delete.
         self._epoch = epoch or self._context.now_ms(), str(self._context.id)
@@ -122,7 +126,9 @@ class Upload:
         newest = max((each.epoch for each in found.headers.values()), default=UNOWNED)
         if newest > self._epoch:
             self._epoch = newest[0] + 1, self._epoch[1]
-        self._head = with_delete(self._head, self._header(), *found.headers.values())
+        known = joined(self._header(), *found.headers.values())
+        own = {self._token: Put(self._epoch[0], self._keep_ms)}
+        self._head = Puts(own, known.released, known.deleted).write(self._head)
         await self._renew(found.answers)
         # A damaged copy is sent again, even where there are enough others.
         targets = [each for each in found.damaged if each in found.complete and self._placement.accepts(each)]

@@ -115,7 +115,7 @@ class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
 
 
 class Version(Struct, array_like=True, frozen=True, gc=False):
-    """A summary of a copy, by which two keepers compare theirs."""
+    """A summary of a copy, by which two keepers compare theirs. ``puts`` is ``Puts.digest``."""
 
     id: Word
     closed_ms: Number
@@ -123,7 +123,7 @@ class Version(Struct, array_like=True, frozen=True, gc=False):
     seq: Number
     chain: Chain
     epoch: Epoch
-    notes: Number
+    puts: Number
     until_ms: Number
     size: Number = 0
 

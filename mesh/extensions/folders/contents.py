@@ -18,8 +18,9 @@ from functools import partial
 from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
 from gossamer.mesh.extensions.blobs.download import Download
 from gossamer.mesh.extensions.blobs.listing import list_all
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, tombstone
+from gossamer.mesh.extensions.blobs.log import FIRST, FOREVER_MS, is_complete, tombstone
 from gossamer.mesh.extensions.blobs.lookup import locate
+from gossamer.mesh.extensions.blobs.puts import Puts
 from gossamer.mesh.extensions.blobs.shard import Shard
 from gossamer.mesh.extensions.blobs.small import get_small, put_small
 from gossamer.mesh.extensions.blobs.sources import Bytes
@@ -116,6 +117,6 @@ class Contents:
 
     async def _delete(self, blob: Header, stamp: int) -> None:
         now = self._context.now_ms()
-        header = tombstone(Header(BLOB, blob.id, blob.copies, (stamp, "")))
+        header = tombstone(blob.id, blob.copies, Puts(deleted=stamp))
         holders = self._shard.placement.holders(blob.id, max(blob.copies, COPIES))
         await self._shard.batcher.ask_all(holders, Extend(header, 0, b"", [FIRST], now))

@@ -45,8 +45,8 @@ def blob(
     """Store a file in the mesh, fetch it, or delete it.
 
     `put FILE` prints the reference that `get REF` takes; FILE may be - for standard input. Data already stored is not
-    sent again. Without -o the data goes to standard output. `delete REF` removes it from all members.
-    `list` shows the blobs of all members that answer, largest first.
+    sent again. Without -o the data goes to standard output. `delete REF` ends that reference, and the data is removed
+    with the last one. `list` shows the references on all members that answer, largest first.
 
     The JSON of put has the keys ref, bytes and copies, that of delete ref and deleted, and that of list ref and bytes.
     """

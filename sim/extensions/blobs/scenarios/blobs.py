@@ -101,7 +101,7 @@ class BlobWorkload:
         if was == "stored" and self._must_exist(blob):
             blob.until = max(blob.until, until)
         else:
-            blob.ref = str(ref)
+            blob.ref = ref.hash
             blob.copies = copies
             blob.until = until
             blob.state = "stored"

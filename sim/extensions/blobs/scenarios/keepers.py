@@ -27,7 +27,7 @@ def keepers(world: World) -> None:
             for node in (nodes[0], nodes[-1]):
                 data = rng.randbytes(2000)
                 ref = world.run_in(node, node.node.blobs.put(data, COPIES))
-                stored[str(ref)] = data
+                stored[ref.hash] = data
         world.run_until(everybody_sees_everybody, within=40.0)
         if number == 1:
             world.spawn(1)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
+from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES, split_reference
 from gossamer.sim.node import SimNode
 
 HEADER = 0  # beside the numbers of entries: 1 is empty, and the parts follow
@@ -30,7 +30,8 @@ def holders(nodes: Iterable[SimNode[Any]], data: bytes) -> list[SimNode[Any]]:
 
 def damage(node: SimNode[Any], ref: object, *places: int) -> None:
     """Damage these entries of a copy, or its ``HEADER``."""
-    ends = tuple((f"e/{ref}/{each:010d}" if each else f"c/{ref}").encode() for each in places)
+    id, _ = split_reference(str(ref))
+    ends = tuple((f"e/{id}/{each:010d}" if each else f"c/{id}").encode() for each in places)
     assert node.rot(1 << 20, lambda table, key: not key.endswith(ends)) == len(ends)
 
 

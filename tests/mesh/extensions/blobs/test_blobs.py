@@ -85,10 +85,10 @@ def test_the_only_keeper_may_be_slow() -> None:
             world.run_for(1.0)
             tea = world.run(nodes[0].node.blobs.put(b"tea", copies=1))
             if slow is not None:
-                assert str(tea) not in blob_store(nodes[slow].node).sizes
+                assert tea.hash not in blob_store(nodes[slow].node).sizes
                 nodes[slow].slow_disk(1.0)
             ref = world.run(put(nodes[0].node, tea))
-            kept = [blob_store(each.node).sizes.get(str(ref), 0) > len(data) for each in nodes]
+            kept = [blob_store(each.node).sizes.get(ref.hash, 0) > len(data) for each in nodes]
             assert sum(kept) == 1
             slow = kept.index(True)
 
@@ -96,7 +96,7 @@ def test_the_only_keeper_may_be_slow() -> None:
 def test_the_same_data_is_sent_once(world: World, mesh) -> None:
     ref = world.run(mesh[0].node.blobs.put(NOISE[: 5 << 20]))
     before = world.stats["frames"]["bytes"]
-    assert world.run(mesh[1].node.blobs.put(NOISE[: 5 << 20])) == ref
+    assert world.run(mesh[1].node.blobs.put(NOISE[: 5 << 20])).hash == ref.hash
     assert world.stats["frames"]["bytes"] - before < 3000
 
 
@@ -109,7 +109,7 @@ def test_files_and_iterators(world: World, mesh, tmp_path: Path) -> None:
 
     blobs = mesh[0].node.blobs
     ref = world.run(blobs.put(tmp_path / "a"))
-    assert world.run(blobs.put(parts())) == ref
+    assert world.run(blobs.put(parts())).hash == ref.hash
     assert world.run(mesh[1].node.blobs.save(ref, tmp_path / "b")) == 400_000
     assert (tmp_path / "b").read_bytes() == NOISE[:400_000]
     assert {each.name for each in tmp_path.iterdir()} == {"a", "b"}
@@ -145,12 +145,12 @@ def test_a_copy_is_replaced_when_a_keeper_dies(world: World, mesh) -> None:
     data = NOISE[:500_000]
     ref = world.run(mesh[0].node.blobs.put(data))
     for _ in range(2):  # more deaths than copies
-        keeper = next(each for each in mesh if each.answers and str(ref) in blob_store(each.node).sizes)
+        keeper = next(each for each in mesh if each.answers and ref.hash in blob_store(each.node).sizes)
         keeper.crash()
         world.run_for(15.0)
     left = [each for each in mesh if each.answers]
     assert all(world.run(each.node.blobs.get(ref)) == data for each in left)
-    assert sum(str(ref) in blob_store(each.node).sizes for each in left) == 2
+    assert sum(ref.hash in blob_store(each.node).sizes for each in left) == 2
 
 
 def test_two_that_put_the_same_at_once_both_succeed(world: World, mesh) -> None:
@@ -158,7 +158,7 @@ def test_two_that_put_the_same_at_once_both_succeed(world: World, mesh) -> None:
         return await asyncio.gather(*(each.node.blobs.put(NOISE[:700_000]) for each in mesh))
 
     refs = world.run(put())
-    assert len({str(each) for each in refs}) == 1
+    assert len({each.hash for each in refs}) == 1
     assert world.run(mesh[3].node.blobs.get(str(refs[0]))) == NOISE[:700_000]
 
 
@@ -172,9 +172,9 @@ def test_a_blob_goes_after_its_time_and_stays_if_put_again_for_longer(world: Wor
     assert world.run(mesh[1].node.blobs.get(long)) == b"long"
 
     async def names() -> list[str]:
-        return [str(each) async for each in blobs]
+        return sorted({each.hash async for each in blobs})
 
-    assert world.run(names()) == [str(long)]
+    assert world.run(names()) == [long.hash]
 
 
 def test_the_only_copy_stays_where_it_is_while_its_keepers_are_full(world: World) -> None:
@@ -187,8 +187,8 @@ def test_the_only_copy_stays_where_it_is_while_its_keepers_are_full(world: World
     world.run_for(20.0)
     assert world.run(full.node.blobs.get(ref)) == NOISE[:500_000]
     del blob_store(full.node).has_space
-    world.run_until(lambda: str(ref) in blob_store(full.node).sizes, within=70.0)
-    world.run_until(lambda: str(ref) not in blob_store(bare.node).sizes, within=60.0)
+    world.run_until(lambda: ref.hash in blob_store(full.node).sizes, within=70.0)
+    world.run_until(lambda: ref.hash not in blob_store(bare.node).sizes, within=60.0)
     assert world.run(bare.node.blobs.get(ref)) == NOISE[:500_000]
 
 

@@ -137,7 +137,7 @@ def test_the_cache_on_disk_keeps_its_bound_and_serves_no_damaged_blob() -> None:
                 device.restart()
                 meet(world)
         server.crash()
-        damaged = (f"p/{refs[5]}/0".encode(), f"b/{refs[6]}".encode())
+        damaged = (f"p/{refs[5].hash}/0".encode(), f"b/{refs[6].hash}".encode())
         assert device.rot(100, lambda table, key: not key.endswith(damaged)) == 2
         device.kill()
         device.restart()

@@ -55,7 +55,7 @@ def test_a_damaged_header_is_logged_and_replaced_without_a_reader(world: World, 
     ref = world.run(nodes[0].node.blobs.put(data, keep=200.0))
     damage(nodes[0], ref, HEADER)
     world.run_until(lambda: is_sound(nodes[0]), within=70.0)
-    assert f"the copy of '{ref}' on this disk is damaged" in caplog.text and holders(nodes, data) == nodes
+    assert f"the copy of '{ref.hash}' on this disk is damaged" in caplog.text and holders(nodes, data) == nodes
     world.run_for(210.0 - world.now)
     assert not holders(nodes, data)
 
@@ -72,10 +72,10 @@ def test_a_lost_part_is_reported_until_the_blob_is_put_again_or_deleted(world: W
     with pytest.raises(BlobDamaged):
         world.run(blobs.get(ref))
     if remedy == "put":
-        assert world.run(blobs.put(DATA)) == ref and holders(nodes, DATA) == nodes
+        assert world.run(blobs.put(DATA)).hash == ref.hash and holders(nodes, DATA) == nodes
         assert world.run(blobs.get(ref)) == DATA
     else:
-        assert world.run(blobs.delete(ref)) and not holders(nodes, DATA[:CHUNK_BYTES])
+        assert world.run(blobs.delete(ref.hash)) and not holders(nodes, DATA[:CHUNK_BYTES])
         with pytest.raises(UnknownBlob):
             world.run(blobs.get(ref))
     assert all(map(is_sound, nodes))
@@ -94,7 +94,7 @@ def test_a_tombstone_removes_a_copy_without_a_header_only_if_it_is_newer(world: 
     assert world.run(third.node.blobs.delete(ref))
     if is_put_again:
         third.kill()  # so it keeps its tombstone
-        world.run(keepers[0].node.blobs.put(DATA))
+        ref = world.run(keepers[0].node.blobs.put(DATA))
     for each in holders(nodes, DATA):
         damage(each, ref, HEADER)
     for each in nodes:

@@ -39,11 +39,11 @@ def test_the_last_put_or_delete_counts_whatever_the_clocks_and_whichever_node_is
         for node, offset in zip(nodes, offsets, strict=True):
             node.skew(offset).asked = False
         world.run_for(1.0)
-        ref, is_there = world.run(nodes[0].node.blobs.put(DATA)), True
+        ref, is_there = world.run(nodes[0].node.blobs.put(DATA)).hash, True
 
         def check() -> None:
             for each in [each.node for each in nodes if each.alive]:
-                assert world.run(listed(each)) == [str(ref)] * is_there
+                assert {name[: len(ref)] for name in world.run(listed(each))} == ({ref} if is_there else set())
                 if is_there:
                     assert world.run(each.blobs.get(ref)) == DATA
                 else:
@@ -110,7 +110,7 @@ def test_a_delete_that_no_disk_records_raises(world: World, end: str) -> None:
     (server,) = world.spawn(1)
     world.run(script.node.wait_for_members(2))
     world.run(script.node.blobs.put(DATA))
-    assert all(str(ref) in blob_store(each.node).sizes for each in world.nodes)
+    assert all(ref.hash in blob_store(each.node).sizes for each in world.nodes)
     getattr(server, end)()
     with pytest.raises(BlobNotDeleted if end == "failing_disk" else KeepersUnreachable):
         world.run(script.node.blobs.delete(ref))
@@ -225,7 +225,7 @@ def test_a_tombstone_stops_a_stale_copy(world: World) -> None:
     (only,) = world.spawn(1)
     ref = world.run(only.node.blobs.put(DATA))
     keeper = blob_shard(only.node).keeper
-    (copy,) = world.run(keeper.ask([Read(str(ref), 0)], only.node.id))
+    (copy,) = world.run(keeper.ask([Read(ref.hash, 0)], only.node.id))
     world.run(only.node.blobs.delete(ref))
     world.run(keeper.ask([Extend(copy.header, 0, b"", copy.lines, copy.now_ms)], only.node.id))
     assert world.run(listed(only.node)) == []
@@ -260,7 +260,7 @@ def test_a_copy_from_before_a_delete_does_not_prolong_a_later_put(
     if returns == "before the put":
         away.restart()
         world.run(away.node.wait_for_members(3))
-    world.run(blobs.put(data, copies, keep=20))
+    ref = world.run(blobs.put(data, copies, keep=20))
     if returns == "before the end":
         away.restart()
     elif returns == "to an heir":
@@ -288,7 +288,7 @@ def test_a_put_that_repairs_a_copy_from_before_a_delete_gives_it_the_new_time(wo
     world.run(stays.node.blobs.delete(ref))
     away.restart()
     world.run(away.node.wait_for_members(2))
-    blob_store(away.node).damaged.add(str(ref))  # as after a read
+    blob_store(away.node).damaged.add(ref.hash)  # as after a read
     world.run(stays.node.blobs.put(DATA, keep=20))
     world.run_for(25.0)
     assert not holders(world.nodes, DATA)
@@ -303,7 +303,7 @@ def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, mon
     away.kill()
     world.run(stays.node.blobs.delete(ref))
     if put == "abandoned":
-        part = Append(str(ref), (FOREVER_MS, "gone"), 1, b"", [b"part"], {}, 0, 0)
+        part = Append(ref.hash, (FOREVER_MS, "gone"), 1, b"", [b"part"], {}, 0, 0)
         world.run_in(stays, blob_shard(stays.node).keeper.ask([part], stays.node.id))
     else:
         stays.kill()
@@ -328,33 +328,16 @@ def put_alone_and_stop(world: World, shop: SimNode, office: SimNode) -> BlobRef:
     return ref
 
 
+@pytest.mark.parametrize("by_hash", [False, True])
 @pytest.mark.parametrize("case", ["keeper", "device", "put again"])
-def test_a_delete_that_finds_nothing_names_the_stopped_member_that_may_have_it(world: World, caplog, case: str) -> None:
+def test_a_delete_takes_effect_when_a_keeper_that_stopped_alone_returns(world: World, case: str, by_hash: bool) -> None:
     (office,) = world.spawn(names=["office"])
     if case == "put again":
         first = world.run_in(office, office.node.blobs.put(DATA))
-        assert world.run_in(office, office.node.blobs.delete(first))
+        assert world.run_in(office, office.node.blobs.delete(first.hash))
     (shop,) = world.spawn(names=["shop"], keeper=case != "device")
     ref = put_alone_and_stop(world, shop, office)
-    assert not world.run_in(office, office.node.blobs.delete(ref))
-    assert f"no online member stores {ref}. It may be on shop" in caplog.text
-
-    shop.restart()
-    world.run_for(10)
-    caplog.clear()
-    assert world.run_in(office, office.node.blobs.delete(ref))
-    assert not holders([shop, office], DATA)
-    assert not world.run_in(office, office.node.blobs.delete(ref))
-    assert "nothing was deleted" not in caplog.text
-
-
-@pytest.mark.xfail(
-    reason="a delete that reaches no copy has no epoch for a tombstone", raises=AssertionError, strict=True
-)
-def test_a_delete_takes_effect_when_a_keeper_that_stopped_alone_returns(world: World) -> None:
-    shop, office = world.spawn(names=["shop", "office"])
-    ref = put_alone_and_stop(world, shop, office)
-    world.run_in(office, office.node.blobs.delete(ref))
+    assert not world.run_in(office, office.node.blobs.delete(ref.hash if by_hash else ref))
     shop.restart()
     world.run_for(70)
     assert not holders([shop, office], DATA)
@@ -367,10 +350,10 @@ def test_a_delete_that_finds_nothing_spares_a_later_put_whatever_its_clock(world
     world.run_in(office, office.node.blobs.delete(ref))
     office.stop()
     shop.restart()
-    world.run_in(shop, shop.node.blobs.put(DATA))
+    again = world.run_in(shop, shop.node.blobs.put(DATA))
     office.restart()
     world.run_for(70)
-    assert world.run_in(office, office.node.blobs.get(ref)) == DATA
+    assert world.run_in(office, office.node.blobs.get(again)) == DATA
 
 
 @pytest.mark.parametrize("end", ["stop", "crash"])
@@ -385,7 +368,7 @@ def test_a_delete_that_finds_only_reserved_space_reports_no_success(world: World
         shop.crash()
         office.restart()
         world.run_for(10)
-    reservation = Create(BLOB, str(ref), 2, b"", {"size": ref.size}, ref.size)
+    reservation = Create(BLOB, ref.hash, 2, b"", {"size": ref.size}, ref.size)
     world.run_in(office, blob_shard(office.node).keeper.ask([reservation], office.node.id))
     with pytest.raises(KeepersUnreachable) if end == "crash" else nullcontext():
         assert not world.run_in(office, office.node.blobs.delete(ref))

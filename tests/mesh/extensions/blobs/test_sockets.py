@@ -38,7 +38,7 @@ async def test_blobs_from_the_shell(tmp_path: Path, capsys: pytest.CaptureFixtur
         assert await blob("get", ref, "-o", str(tmp_path / "link")) == (0, "")
         assert (tmp_path / "link").is_symlink() and (tmp_path / "copy").stat().st_mode & 0o777 == 0o600
         code, printed = await blob("delete", ref)
-        assert code == 0 and printed.startswith("deleted\ngossamer: warning: all copies of the blob are removed")
+        assert code == 0 and printed.startswith("deleted\ngossamer: warning: this reference ends")
         reader, writer = os.pipe()  # as for `blob put <(command)`
         os.write(writer, b"piped"), os.close(writer)
         _, piped = await blob("put", f"/dev/fd/{reader}", "--copies", "1")

@@ -38,10 +38,10 @@ def put(world: World, request: pytest.FixtureRequest) -> Any:
 
 
 def test_each_form_gives_the_same_blob(put: Any) -> None:
-    name, file = put(DATA).name, io.BytesIO(b"head" + DATA)
+    name, file = put(DATA).hash, io.BytesIO(b"head" + DATA)
     file.read(4)
     for data in (file, Upload(DATA), [b"", DATA[:5], b"", bytearray(DATA[5:])], iter(io.BytesIO(DATA))):
-        assert put(data).name == name
+        assert put(data).hash == name
     assert not file.closed and put(io.BytesIO()).size == 0
 
 

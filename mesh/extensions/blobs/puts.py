@@ -1,0 +1,111 @@
+"""The puts that keep a blob alive, and the deletes that have ended them: an observed-remove set in the blob's ``head``.
+
+Equal data is stored once, so each put adds a random token, which its reference carries. The set travels with the data.
+So a keeper removes its copy only if all puts of that very copy were deleted, and no put on an offline member is lost.
+
+    puts       token -> [the epoch of that put, for how many milliseconds it keeps the blob]
+    released   token -> the epoch of its delete, which is above that of the copies it saw
+    deleted    the epoch of the latest delete of the whole blob, which ends all puts with a lower one
+
+Join   the union of the puts, less those that either side has deleted.
+Cost   at most ``TOKENS_MAX`` entries of each kind. Both limits can only keep data for longer, and never remove it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from gossamer.mesh.extensions.blobs.wire import Number
+
+ANONYMOUS = ""  # stands for all puts without a token, which only a delete of the whole blob ends
+TOKENS_MAX = 1000  # the head then has at most 60 kB, and still fits into a message beside a part
+
+
+class Put(NamedTuple):
+    epoch: Number
+    keep_ms: Number
+
+
+@dataclass(slots=True)
+class Puts:
+    """What some copies and tombstones of one blob know. ``live`` has no put that is known to be deleted."""
+
+    live: dict[str, Put] = field(default_factory=dict)
+    released: dict[str, Number] = field(default_factory=dict)
+    deleted: Number = 0
+
+    @classmethod
+    def read(cls, head: dict[str, Any], implied: Put) -> Puts:
+        """Parse ``head``. If it lists no puts, it has the ``implied`` one."""
+        anonymous = {ANONYMOUS: implied}
+        fields = {"live": head.get("puts", anonymous), "released": head.get("released", {})}
+        try:
+            return msgspec.convert({**fields, "deleted": head.get("deleted", 0)}, cls)
+        except msgspec.ValidationError:
+            return cls(anonymous)
+
+    @classmethod
+    def join(cls, sets: Iterable[Puts]) -> Puts:
+        sets = [*sets]
+        joined = cls(deleted=max((puts.deleted for puts in sets), default=0))
+        for puts in sets:
+            for token, epoch in puts.released.items():
+                joined.released[token] = max(epoch, joined.released.get(token, 0))
+        for puts in sets:
+            for token, put in puts.live.items():
+                if joined.spares(token, put):
+                    joined._add(token, put)
+        for token in sorted(joined.live.keys() - {ANONYMOUS})[TOKENS_MAX:]:
+            joined._add(ANONYMOUS, joined.live.pop(token))
+        newest_first = sorted(joined.released, key=lambda token: (joined.released[token], token), reverse=True)
+        for token in newest_first[TOKENS_MAX:]:
+            del joined.released[token]
+        return joined
+
+    def _add(self, token: str, put: Put) -> None:
+        known = self.live.get(token, put)
+        self.live[token] = put if known == put else Put(max(known.epoch, put.epoch), max(known.keep_ms, put.keep_ms))
+
+    def spares(self, token: str, put: Put) -> bool:
+        """Whether none of these deletes ends that put."""
+        return put.epoch >= self.deleted and token not in self.released
+
+    def ends(self, other: Puts) -> bool:
+        """Whether these deletes end all puts of ``other``."""
+        return not any(self.spares(token, put) for token, put in other.live.items())
+
+    def has_deletes_beyond(self, other: Puts) -> bool:
+        return self.deleted > other.deleted or not self.released.keys() <= other.released.keys()
+
+    @property
+    def last_delete(self) -> int:
+        """The epoch of the latest delete of either kind."""
+        return max([self.deleted, *self.released.values()])
+
+    @property
+    def tokens(self) -> list[str]:
+        """The tokens of the live puts."""
+        return sorted(self.live.keys() - {ANONYMOUS})
+
+    @property
+    def digest(self) -> int:
+        """A hash by which keepers notice that their sets differ. It is 0 for a blob that never had a token."""
+        if not self.tokens and not self.released:
+            return 0
+        return 1 + crc32(repr((sorted(self.live), sorted(self.released))).encode())
+
+    def write(self, head: dict[str, Any]) -> dict[str, Any]:
+        """Return ``head`` with this set."""
+        written = {key: value for key, value in head.items() if key not in ("puts", "released", "deleted")}
+        if self.tokens or self.released:
+            written["puts"] = {token: [*put] for token, put in sorted(self.live.items())}
+        if self.released:
+            written["released"] = dict(sorted(self.released.items()))
+        if self.deleted:
+            written["deleted"] = self.deleted
+        return written
