@@ -64,7 +64,7 @@ async def upload(
         if len(data) > FILE_BYTES_MAX:
             raise HTTPException(413, f"the file is too large; upload at most {FILE_BYTES_MAX:,} bytes")
     blob = await client.blobs.put(bytes(data), keep=timedelta(days=7))
-    task = await client.submit(document, {"name": name, "blob": blob.hash}, key=idempotency_key, about=ABOUT)
+    task = await client.submit(document, {"name": name, "blob": str(blob)}, key=idempotency_key, about=ABOUT)
     return {"id": task.id}
 
 

@@ -31,6 +31,7 @@ from gossamer.crdt.typed.round_trip import changes, is_damage, refuse_losses
 from gossamer.crdt.typed.schema_reader import kind_of, parts_of, takes
 from gossamer.crdt.typed.validation import validate
 from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.blobs.chunks import PREFIX, is_name, split_reference
 from gossamer.mesh.extensions.tasks.journal import failures
 from gossamer.mesh.extensions.tasks.journal.accepted_answers import accepted_answers
 from gossamer.mesh.extensions.tasks.journal.entries import Reading
@@ -285,6 +286,7 @@ def fingerprint(value: Any) -> bytes:
     """Return 16 bytes that are equal for equal arguments. Raises ``ValueUnfit``.
 
     The order of keys and of a set's items does not count. None is {}, 1.0 is 1, and a model is the dict of its fields.
+    References to equal blobs are equal, since a repeated upload has a new reference.
     """
     # This refuses what ``_canonical`` cannot walk, such as a value that contains itself.
     encode(value)
@@ -304,6 +306,8 @@ def _canonical(value: Any) -> bytes:
         is_packable_integer = value.is_integer() and -(2**63) <= value < 2**64
         if is_packable_integer:
             return _pack(int(value))
+    if type(value) is str and value.startswith(PREFIX) and is_name(name := split_reference(value)[0]):
+        return _pack(name)
     if type(value) in SCALARS:
         return _pack(value)
     if isinstance(value, dict):

@@ -16,6 +16,7 @@ from gossamer.mesh.extensions.blobs.keeper import PAGE_BYTES_MAX
 from gossamer.mesh.extensions.blobs.log import FOREVER_MS
 from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, TOKENS_MAX, Put, Puts
 from gossamer.mesh.extensions.blobs.wire import encode
+from gossamer.mesh.extensions.tasks.journal.values import fingerprint
 from gossamer.sim import World
 from tests.mesh.extensions.blobs.disks import holders, noise
 from tests.mesh.extensions.blobs.test_delete import listed
@@ -57,6 +58,13 @@ def test_the_data_is_removed_with_its_last_reference(world: World) -> None:
     assert world.run(blobs.get(bobs)) == world.run(blobs.get(bobs.hash)) == DATA
     assert world.run(blobs.delete(bobs))
     assert not holders(nodes, DATA)
+
+
+def test_a_repeated_upload_is_the_same_argument_of_a_task(world: World) -> None:
+    (only,) = world.spawn(1)
+    first, again, other = (world.run(only.node.blobs.put(data)) for data in (DATA, DATA, b"other"))
+    assert fingerprint({"blob": str(first)}) == fingerprint({"blob": str(again)}) == fingerprint({"blob": first.hash})
+    assert fingerprint(first) == fingerprint(again) != fingerprint(other)
 
 
 def test_a_hash_deletes_all_references(world: World) -> None:
