@@ -24,6 +24,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 LIMIT_S = 900  # only what hangs takes that long
 TEMPORARY = re.compile(re.escape(tempfile.gettempdir()) + r"/tmp[\w.]+")
+TOKEN = re.compile(r"(?<=blob-[a-z2-7]{32}-)[a-z2-7]{16}")  # the random part of a reference
 
 
 class Failed(Exception):
@@ -102,7 +103,8 @@ def check_program(name: str) -> Iterator[str]:
         except Failed as failed:
             yield f"programs/{name} fails: {failed}"
             return
-    for number, (was, now) in enumerate(zip_longest(expected("programs")[name], output.splitlines()), 1):
+    lines = TOKEN.sub("TOKEN", output).splitlines()
+    for number, (was, now) in enumerate(zip_longest(expected("programs")[name], lines), 1):
         yield from differences(f"programs/{name} prints in line {number}", was, now)
 
 
