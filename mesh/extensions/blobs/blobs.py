@@ -238,7 +238,8 @@ class Blobs:
             epoch = max(epoch, self._context.now_ms())
         deletes = Puts(released={token: epoch}) if token else Puts(deleted=epoch)
         remaining = Puts.join([known, deletes])
-        may_be_live = bool(found.damaged) or ANONYMOUS in known.live
+        # A damaged or unfinished copy does not show its puts.
+        may_be_live = bool(found.damaged) or not found.complete or ANONYMOUS in known.live
         was_there = is_stored and (not token or token in known.live or (may_be_live and token not in known.released))
         if was_there:
             self._context.dangers.begin(self._danger_of_delete(ref))
