@@ -52,19 +52,42 @@ def _validated(cls: Any, value: Any, build: Build) -> Any:
     form, options = _reading(cls)
     if form is not None:
         value = _by_alias(form, value)
+    if nested := _fields_with_table_class(cls):
+        value = _with_built_fields(cls, nested, value, build)
     try:
         return cls.model_validate(value, **options)
     except ValueError:
         # A strict model takes a datetime as text, or a tuple as a list, only from JSON.
         if not hasattr(cls, "model_validate_json"):
             raise
-        text = _as_json(value)
+        # A table class of SQLModel would accept any JSON, without validation.
+        text = None if _is_table_class(cls) else _as_json(value)
         if text is not None:
             with suppress(ValueError):
                 return cls.model_validate_json(text, **options)
             raise
     # JSON has no bytes, no NaN and only text as keys. So the fields get their types here, and the model checks them.
     return cls.model_validate(_with_typed_fields(cls, value, build), **options)
+
+
+def _is_table_class(cls: Any) -> bool:
+    return is_model(cls) and bool(cls.model_config.get("table"))
+
+
+@cached
+def _fields_with_table_class(cls: Any) -> dict[str | None, Form]:
+    """pydantic builds a nested table class with its constructor, which neither validates nor converts."""
+    forms = _field_forms(cls).items()
+    return {name: form for name, form in forms if any(_is_table_class(part.cls) for part in form.below())}
+
+
+def _with_built_fields(cls: Any, forms: dict[str | None, Form], value: Any, build: Build) -> Any:
+    if getattr(cls, "__pydantic_root_model__", False):
+        return build(forms["root"], value)
+    if not isinstance(value, dict):
+        return value
+    keys = keys_of(cls)
+    return {key: build(forms[keys[key]], entry) if keys.get(key) in forms else entry for key, entry in value.items()}
 
 
 def _with_typed_fields(cls: Any, value: Any, build: Build) -> Any:
