@@ -19,6 +19,7 @@ from msgspec.msgpack import Ext
 from gossamer.crdt.core.actors import GENESIS
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.sizes import STORED_BYTES_MAX, count_bytes
 from gossamer.crdt.core.value import (
     DEPTH_MAX,
     INT_MAX,
@@ -49,6 +50,7 @@ def actor_for(value: dict[str, Value]) -> str:
         raise InvalidValue(f"document must be a dict, got {type(value).__name__}")
     for key in value:
         check_key(key)
+    count_bytes(value, STORED_BYTES_MAX)
     digest = hashlib.blake2b(digest_size=16)
     for key in sorted_keys(value):
         digest.update(pack(key))

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
@@ -24,7 +25,8 @@ from typing import Any, TypeAlias, Union
 import msgpack
 import msgspec
 
-from gossamer.crdt.core.value import pack_unchecked
+from gossamer.crdt.core.sizes import Oversized, count_bytes
+from gossamer.crdt.core.value import is_small, pack_unchecked
 from gossamer.transport.errors import ValueRefused
 
 VALUE_BYTES_MAX = 256 << 10
@@ -38,8 +40,10 @@ Value: TypeAlias = Union[bool, int, float, str, bytes, "Sequence[Value]", "Mappi
 
 _PLAIN = frozenset((bool, type(None), bytes, str, int))  # the encoder itself checks all rules for these types
 _TEXT = frozenset((str,))
+_SIZED = frozenset((str, bytes))
 _CONTAINERS = frozenset((dict, list, tuple))
 _MANY = 16  # from this number of members on, ``_check_levels`` is faster than checking each member
+_SMALL_BYTES = 128  # up to about this size, one loop over the members is the fastest check
 _CONTAINER_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 # Decoding and encoding again does not reject NaN, or bytes as a key. This matches the first bytes of either.
 _MAY_BE_INVALID = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
@@ -52,10 +56,20 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
     Pass another ``bytes_max`` only for a value that no other node reads.
     """
-    if type(value) not in _PLAIN:
-        _check(value, 0, CONTAINERS_MAX, "")
     try:
+        kind = type(value)
+        if kind in _CONTAINERS:
+            if not is_small(value, _SMALL_BYTES) and _check_levels([value], 0, CONTAINERS_MAX, bytes_max) is None:
+                count_bytes(value, bytes_max)  # first, since it bounds the time of the check
+                _check(value, 0, CONTAINERS_MAX, "")
+        elif kind is str or kind is bytes:
+            if len(value) > bytes_max:  # type: ignore[arg-type]
+                count_bytes(value, bytes_max)
+        else:
+            _check_one(value, "")
         raw = pack_unchecked(value)
+    except Oversized as error:
+        raise too_large(error) from None
     except UnicodeEncodeError:
         raise ValueRefused("text must be valid Unicode (it has a lone surrogate)") from None
     except OverflowError:
@@ -63,6 +77,10 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     if len(raw) > bytes_max:
         raise ValueRefused(f"a value may have at most {bytes_max} bytes, got {len(raw)}")
     return raw
+
+
+def too_large(error: Oversized) -> ValueRefused:
+    return ValueRefused(f"a value may have at most {error.size_max} bytes, got at least {error.size}", error.where)
 
 
 def decode_value(raw: bytes, extended: bool = False) -> Value:
@@ -206,12 +224,19 @@ def _check(value: Any, depth: int, containers: int, path: str) -> int:
     return containers
 
 
-def _check_levels(level: Any, depth: int, containers: int) -> int | None:
+def _check_levels(level: Any, depth: int, containers: int, bytes_left: int = sys.maxsize) -> int | None:
     """Check many values at ``depth``, a whole level at a time, so that the loops over them run in C.
 
-    Returns the remaining budget, or None if there may be a fault. ``_check`` then finds its path.
+    Returns the remaining budget of containers, or None if there may be a fault. ``_check`` then finds its path.
     """
-    while kinds := set(map(type, level)) - _PLAIN:
+    while level:
+        kinds = set(map(type, level))
+        bytes_left -= len(level)
+        for cls in kinds & _SIZED:
+            bytes_left -= sum(map(len, filter(cls.__instancecheck__, level)))
+        if bytes_left < 0:
+            return None
+        kinds -= _PLAIN
         if not kinds - {float} <= _CONTAINERS:
             return None
         if float in kinds and any(map(math.isnan, filter(float.__instancecheck__, level))):
@@ -227,8 +252,10 @@ def _check_levels(level: Any, depth: int, containers: int) -> int | None:
         # A value may refer to one long list many times, so limit the size of the next level before building it.
         if depth > DEPTH_MAX or containers < 0 or sum(map(len, found)) > VALUE_BYTES_MAX:
             return None
-        if not _TEXT.issuperset(map(type, chain.from_iterable(dicts))):
+        keys = [*chain.from_iterable(dicts)]
+        if not _TEXT.issuperset(map(type, keys)):
             return None
+        bytes_left -= sum(map(len, keys))
         level = [*chain.from_iterable(chain(map(dict.values, dicts), lists, tuples))]
     return containers
 

@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
+from gossamer.crdt.core.sizes import count_bytes
 
 Value: TypeAlias = Any  # None | bool | int | float | str | bytes | list[Value] | dict[str, Value]
 
@@ -37,7 +38,9 @@ unpack = _decode  # only for bytes that come from ``pack`` or have passed ``chec
 
 def pack(value: Value) -> bytes:
     """Return the canonical bytes of ``value``. Raises ``InvalidValue`` if it is not a plain value, or too large."""
-    raw = canonical(value)
+    if _check(value, DEPTH_MAX, VALUE_BYTES_MAX) < 0:
+        count_bytes(value, VALUE_BYTES_MAX)  # raises, and names the place
+    raw = _encoded(value)
     if len(raw) > VALUE_BYTES_MAX:
         raise InvalidValue(f"value must be at most {VALUE_BYTES_MAX} bytes, got {len(raw)}")
     return raw
@@ -47,6 +50,18 @@ def canonical(value: Value) -> bytes:
     """Like ``pack``, without the limit on the size."""
     if type(value) is not str:
         _check(value, DEPTH_MAX)
+    return _encoded(value)
+
+
+def is_small(value: Value, bytes_max: int) -> bool:
+    """Whether it is a plain value whose texts and members, at one byte each, take at most ``bytes_max``."""
+    try:
+        return _check(value, DEPTH_MAX, bytes_max) >= 0
+    except InvalidValue:
+        return False
+
+
+def _encoded(value: Value) -> bytes:
     try:
         return pack_unchecked(value)
     except UnicodeEncodeError:
@@ -73,7 +88,7 @@ def check_packed(raw: bytes) -> None:
     elif size == raw[1] + 2 and (first == 0xC4 or (first == 0xD9 and size > 33 and raw[2:].isascii())):
         return  # bytes or text with one byte for the length
     try:
-        if pack(_decode(raw)) == raw:
+        if canonical(_decode(raw)) == raw:
             return
     except (InvalidValue, msgspec.MsgspecError, RecursionError, ValueError) as error:
         raise InvalidBytes(f"malformed value: {error}") from None
@@ -138,34 +153,43 @@ def sorted_keys(keys: Any) -> list[str]:
     return sorted(keys, key=pack_unchecked)
 
 
-def _check(value: Value, depth: int) -> None:
+def _check(value: Value, depth: int, left: int = INT_MAX) -> int:
+    """Raise ``InvalidValue`` unless it is a plain value. Returns ``left`` less its least size, and stops below 0."""
     kind = type(value)
-    if kind is str or kind is bytes or kind is bool or value is None:
-        return
-    if kind is int:
+    if kind is list or kind is dict:
+        if not depth:
+            raise InvalidValue(f"value is nested deeper than {DEPTH_MAX} levels")
+        left -= len(value)
+        if left < 0:
+            return left
+        if kind is dict:
+            for key in value:
+                if type(key) is not str:
+                    raise InvalidValue(f"dict keys must be str, got {type(key).__name__}")
+                left -= len(key)
+        place: Any = None
+        try:
+            for place, item in value.items() if kind is dict else enumerate(value):  # noqa: B007 - the error names it
+                if type(item) is str:
+                    left -= len(item)
+                elif type(item) is not int or not INT_MIN <= item <= INT_MAX:
+                    left = _check(item, depth - 1, left)
+                    if left < 0:
+                        break
+        except InvalidValue as error:
+            error.below(place)
+            raise
+    elif kind is str or kind is bytes:
+        left -= len(value)
+    elif kind is int:
         if not INT_MIN <= value <= INT_MAX:
             raise InvalidValue("integer does not fit in 64 bits")
     elif kind is float:
         if value != value:
             raise InvalidValue("NaN is not supported, because replicas cannot compare it; use None")
-    elif kind is list or kind is dict:
-        if not depth:
-            raise InvalidValue(f"value is nested deeper than {DEPTH_MAX} levels")
-        if kind is dict:
-            for key in value:
-                if type(key) is not str:
-                    raise InvalidValue(f"dict keys must be str, got {type(key).__name__}")
-        place: Any = None
-        items = value.items() if kind is dict else enumerate(value)
-        try:
-            for at, item in items:
-                place = at
-                _check(item, depth - 1)
-        except InvalidValue as error:
-            error.below(place)
-            raise
-    else:
+    elif kind is not bool and value is not None:
         raise InvalidValue(_why_not(value))
+    return left
 
 
 def _why_not(value: object) -> str:

@@ -23,10 +23,11 @@ class DerivedIndex(Protocol):
 class Stale:
     """The state that is derived from a document, and that its changes make out of date."""
 
-    __slots__ = ("defaults", "indexes", "trash_tables", "warned_tables")
+    __slots__ = ("accepted_times", "defaults", "indexes", "trash_tables", "warned_tables")
 
     def __init__(self) -> None:
         self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # table indexes, by key and model
+        self.accepted_times: dict[tuple[str, str], Any] = {}  # by table and field; see ``tables.zones``
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
         self.trash_tables: dict[str, bool] = {}  # those opened with the trash, and whether a final delete was logged
         self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item

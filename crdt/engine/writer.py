@@ -47,6 +47,7 @@ from gossamer.crdt.types.register import RegisterStore, Write, Written, assign, 
 
 CAUSES_FEW = 32  # with more pending dependencies, ``bundle_causes`` writes a change. This many take 2 KB in a mesh
 NAMES_UNCHECKED = 512  # a change with one value that refers to no more actors than this cannot be too large
+OPS_UNCHECKED = 4096  # a transaction checks its size at this many operations, and then whenever they have doubled
 
 
 class DocumentWriter(Tree):
@@ -492,12 +493,12 @@ class _WeakWrite(NamedTuple):
 class Transaction:
     """The context manager that ``Document.transaction`` returns. Its writes become one change, or are all undone.
 
-    Internal: ``upcoming``, ``write``.
+    Internal: ``upcoming``, ``write``, ``before_commit``.
     """
 
     __slots__ = (
-        "_doc", "_grown", "_must_prune", "_ops", "_paths", "_savepoint", "_stamp", "_undo", "_weak", "_weak_stamp",
-        "upcoming",
+        "_checks", "_doc", "_grown", "_must_prune", "_ops", "_paths", "_savepoint", "_stamp", "_undo", "_weak",
+        "_weak_stamp", "upcoming",
     )  # fmt: skip
 
     def __init__(self, doc: DocumentWriter, weak_stamp: int | None = None) -> None:
@@ -505,6 +506,7 @@ class Transaction:
         self._weak_stamp = weak_stamp  # for the writes of the innermost block
         self._weak: list[_WeakWrite] = []  # the writes whose timestamp is not that of the change
         self._ops: list[Op] = []
+        self._checks: tuple[Callable[[], None], ...] = ()
         self._undo: list[Any] = []  # objects and their mementos, alternating, which saves a tuple for each write
         self._grown: Store | None = None  # the object of the latest operation, if that only added (``Op.adds``)
         self._paths: list[tuple[Step, ...]] = []  # the paths of all writes, including those that were undone
@@ -531,6 +533,7 @@ class Transaction:
         if doc._unread is not None:
             doc._fill_events()
         if self._paths:  # the object is used again, and must not commit or undo the writes of its earlier block
+            self._checks = ()
             self._weak = []
             self._ops = []
             self._undo = []
@@ -545,6 +548,9 @@ class Transaction:
     def write(self, op: Op, store: Any = None) -> None:
         """Perform a checked operation, and note how to undo it. ``store`` is its object, if the caller has it."""
         doc = self._doc
+        count = len(self._ops)
+        if count >= OPS_UNCHECKED and count.bit_count() == 1:
+            doc._require_fit(doc._change(tuple(self._ops), self.upcoming - count, self._stamp))
         steps = (op.path,) if type(op.path) is str else as_steps(op.path, [doc.actor, *doc._names])
         self._paths.append(steps)
         dot = self.upcoming * ONE + doc.index
@@ -572,6 +578,10 @@ class Transaction:
             self._must_prune = True
         if doc.stale.indexes:
             doc.stale.invalidate(subject_of(steps))
+
+    def before_commit(self, check: Callable[[], None]) -> None:
+        """Call ``check`` after the last write. If it raises, all writes are undone."""
+        self._checks += (check,)
 
     def _save(self) -> _Savepoint:
         self._grown = None  # the next write needs an undo entry of its own
@@ -616,6 +626,8 @@ class Transaction:
             self._roll_back()
             return
         try:
+            for check in self._checks:
+                check()
             change = doc._change(tuple(ops), self.upcoming - len(ops), self._stamp)
             doc._require_fit(change)  # the change keeps the bytes that this encodes
         except BaseException:

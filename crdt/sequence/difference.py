@@ -39,6 +39,8 @@ def difference(old: str, new: str) -> list[Edit]:
     keeps its equal prefix and suffix, so that two people can correct different letters of it.
     """
     edits: list[Edit] = [(0, len(old), new)]
+    if new and not old:
+        return edits  # splitting it into words would take fifty times its memory
     steps = STEPS_MAX
     for split in (_lines, _words, _unspaced_letters):
         finer: list[Edit] = []

@@ -139,7 +139,7 @@ class RecordReader:
             return None
         try:
             record = self._model.record(fields)
-            plain = self._model.checked(record, {})
+            plain = self._model.checked_stored(record)
             canonical(plain)
         except InvalidValue as wrong:
             for misfit in _by_field(wrong):

@@ -9,7 +9,7 @@ from typing import IO, TypeAlias
 Progress: TypeAlias = Callable[[str, int, int], None]  # takes a stage, the bytes that are done, and all bytes
 
 BLOCK_BYTES = 256 << 10
-ROW_CHARS_MAX = 16 << 20  # far more than a record can have; an unclosed quote must not load the rest of the file
+ROW_CHARS_MAX = 16 << 20  # for a record that edits have grown; an unclosed quote must not load the whole file
 
 
 class Source:

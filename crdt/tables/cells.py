@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from datetime import UTC, date, datetime, time, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
@@ -24,7 +24,7 @@ from uuid import UUID
 import msgspec
 
 from gossamer.crdt.tables.model import stored_form
-from gossamer.crdt.tables.query import NO_VALUE, UNORDERED, order_key, sort_key
+from gossamer.crdt.tables.query import NO_VALUE, TIME_KINDS, UNORDERED, in_utc, order_key, sort_key, time_text
 from gossamer.crdt.typed.plain import unchecked_plain
 
 Cell: TypeAlias = int | float | str | bytes | None
@@ -52,6 +52,7 @@ _KINDS = {
     "a time without a time zone": "c",
     "a time with a time zone": "o",
 }
+MIXED_TIMES = [{_KINDS[name] for name in names} for names in TIME_KINDS]  # each pair sorts by its cells
 
 # Amounts, besides numbers and the texts of decimals.
 IN_CELL = ""
@@ -64,7 +65,6 @@ _INTEGER_END = 1 << 63
 _FLOAT_END = 1 << 53  # floats hold all integers below this
 _EXACT_DAYS = 20_000  # the seconds of shorter durations are distinct floats
 _MICROSECOND = timedelta(microseconds=1)
-_SOME_DAY = date(2000, 1, 2)
 _CONVERTED = (Decimal, datetime, time, timedelta)  # their cells differ from their stored forms
 _json = msgspec.json.Encoder(order="sorted").encode
 
@@ -99,10 +99,8 @@ def cell_of(value: Any) -> Cell:
         return _float(value)
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
-    if isinstance(value, datetime):
-        return datetime.isoformat(_in_utc(value) or value, " ")
-    if isinstance(value, time):
-        return time.isoformat(_in_utc(value) or value)
+    if isinstance(value, datetime | time):
+        return time_text(value)
     if isinstance(value, timedelta):
         return value.total_seconds()
     try:
@@ -248,7 +246,7 @@ def _keeps_order(value: Any, cell: Cell, affinity: Affinity) -> bool:
     if affinity in ("INTEGER", "REAL"):
         return False  # it would convert a text that looks like a number
     if isinstance(value, datetime | time):
-        return _in_utc(value) is not None
+        return in_utc(value) is not None
     return not isinstance(value, str) or cell == value  # else it has a lone surrogate
 
 
@@ -301,16 +299,3 @@ def _float(value: int | float | Decimal) -> float | None:
         value = Decimal(value)  # an integer beyond all floats then becomes infinite, instead of raising
         return None if value.is_nan() else float(value)
     return None if math.isnan(value) else value
-
-
-def _in_utc(value: Any) -> Any:
-    """Convert an aware datetime or time to UTC. Returns None if that would leave the calendar or the day."""
-    if value.utcoffset() is None:
-        return value
-    if isinstance(value, time):
-        moment = datetime.combine(_SOME_DAY, value).astimezone(UTC)
-        return moment.timetz() if moment.date() == _SOME_DAY else None
-    try:
-        return value.astimezone(UTC)
-    except OverflowError:
-        return None

@@ -2,6 +2,8 @@
 
 Writing the whole new value would undo what others have written meanwhile. Lists need the most work: plain items have no
 identity, so the items of the versions must first be matched with each other.
+
+Outside a transaction, it writes as many changes as the size of the difference needs.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple, TypeAlias
 
-from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.sequence.nested import ListStore
@@ -24,6 +26,7 @@ from gossamer.crdt.types.elements import names_in, remove_at
 from gossamer.crdt.types.list import List
 from gossamer.crdt.types.objects import Map
 from gossamer.crdt.types.placeholders import EMPTY
+from gossamer.crdt.types.text import CHUNK, Text
 
 Matches: TypeAlias = dict[int, int]  # from indices of one list to those of another
 # Returns a key by which items are matched, such as their content or their id, or None if the item has no such key.
@@ -129,9 +132,25 @@ def edit_object(handle: Any, shape: Shape, old: Value, new: Value) -> None:
         case "set":
             _edit_set(handle, old, new)
         case "text":
-            handle.edit(new, old)
+            _edit_text(handle, old, new)
         case "counter":
             handle += new - old
+
+
+def _is_one_change(handle: Any) -> bool:
+    return handle._doc._transaction is not None
+
+
+def _edit_text(text: Text, old: str, new: str) -> None:
+    try:
+        text.edit(new, old)
+    except ChangeTooLarge:
+        if _is_one_change(text):
+            raise
+        for begin, end, inserted in reversed(text._edits(old, new)):
+            text.delete(begin, end - begin)
+            for at in range(0, len(inserted), CHUNK):
+                text.insert(begin + at, inserted[at : at + CHUNK])
 
 
 def _edit_set(handle: Any, old: list[Value], new: list[Value]) -> None:
@@ -322,6 +341,17 @@ def _move(handle: List, places: Matches) -> Matches:
     return moved
 
 
+def _insert_run(handle: List, place: int, values: list[Any]) -> None:
+    try:
+        handle[place:place] = values
+    except ChangeTooLarge:
+        if _is_one_change(handle) or len(values) == 1:
+            raise
+        middle = len(values) // 2
+        _insert_run(handle, place, values[:middle])
+        _insert_run(handle, place + middle, values[middle:])
+
+
 def _insert(handle: List, item: Shape, new: list[Value], added: list[int], places: Matches) -> None:
     """Insert each of ``added`` before the next element of ``new`` that the list has."""
     following = len(handle)
@@ -331,7 +361,7 @@ def _insert(handle: List, item: Shape, new: list[Value], added: list[int], place
         targets[index] = following
     runs = [(place, [new[index] for index in run]) for place, run in groupby(added, targets.__getitem__)]
     for place, values in sorted(runs, key=itemgetter(0), reverse=True):
-        handle[place:place] = [Map if item.kind_for(value) == "map" else value for value in values]
+        _insert_run(handle, place, [Map if item.kind_for(value) == "map" else value for value in values])
         for index, value in enumerate(values, place):
             if item.kind_for(value) == "map":
                 _edit_item(handle.map(index), item, {}, value)

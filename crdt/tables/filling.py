@@ -11,7 +11,7 @@ import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import TABLE_MARKS, key_for
-from gossamer.crdt.core.value import Value, pack
+from gossamer.crdt.core.value import VALUE_BYTES_MAX, Value, pack
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.edits import is_equal
 from gossamer.crdt.tables.ignored_writes import ignored_write
@@ -20,6 +20,7 @@ from gossamer.crdt.tables.reading import CHANGED, FILLED, PARTS, StoredRecord
 from gossamer.crdt.tables.shape import Shape
 from gossamer.crdt.tables.writing import expand_plain_value, weak_stamp, write_together
 from gossamer.crdt.typed.packing import describe
+from gossamer.crdt.typed.sizes import count_typed
 from gossamer.crdt.types.map import delete
 from gossamer.crdt.types.register import assign
 
@@ -73,12 +74,17 @@ class Filler:
     def _checked(self, plain: Value, record: Any, value: Any) -> Value:
         """Return the stored form of ``value``, after the checks of an assignment."""
         model = self._model
+        try:
+            count_typed(value, VALUE_BYTES_MAX)
+        except InvalidValue as wrong:
+            wrong.below(self.key)
+            raise
         if type(record) is SimpleNamespace:
             stored = self._storable(model.field_value(self._name, value))
             if self._required - {self._name, *vars(record)}:
                 return stored  # the record fits the model only after another ``fill``
             record = model.converted(plain | {self.key: stored})
-        written = model.checked(_with_field(record, self._name, value), {})
+        written = model.checked(_with_field(record, self._name, value), {}, lambda: plain)
         if self.key not in written:
             raise InvalidValue(f"the model does not store the field {self._name!r}")
         stored = self._storable(written[self.key])

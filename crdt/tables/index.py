@@ -35,7 +35,7 @@ from gossamer.crdt.core.paged import blocks_of, keys_in_memory
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.paging import is_large
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.cells import AWARE, HASHED, NAIVE
+from gossamer.crdt.tables.cells import HASHED
 from gossamer.crdt.tables.flat import plain_record, plain_records, search_blocks, stored_ids
 from gossamer.crdt.tables.index_backlog import Backlog, Positions
 from gossamer.crdt.tables.mirror import Mirror
@@ -382,7 +382,6 @@ class Index:
         def view_of(table: MirrorTable) -> KeysView[str]:
             if table.summary.valid <= FIRST_IDS:
                 return dict.fromkeys(self._lookup(doc, table, ALL).ids()).keys()
-            self._report_mixed_times(table)
             view = IdsView(self.mirror, table, partial(self._scan_ids, doc))
             self._views[id(view)] = view
             return view
@@ -435,18 +434,12 @@ class Index:
             plains = plain_records(doc, self.key, ids)
             return self.model.records(plains) or [*map(self.model.record, plains)]
 
-        self._report_mixed_times(table)
         if fields := fields_to_store(table, self.model, query, summed, read):
             self._written = None  # it lacks the records in which only these fields were edited
             table.add_scanned(fields, read)
             if self.on_behind is not None:
                 self.on_behind()  # so that the node saves the rows
         return Lookup(table, query, read)
-
-    def _report_mixed_times(self, table: MirrorTable) -> None:
-        for field, kinds in zip(table.summary.indexed, table.summary.kinds, strict=True):
-            if NAIVE in kinds and AWARE in kinds:
-                self.unfit.report_mixed_times(field)
 
     def _answer(self, doc: DocumentWriter, query: Callable[[MirrorTable], T]) -> T:
         def answer() -> T:

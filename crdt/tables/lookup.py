@@ -19,6 +19,7 @@ from gossamer.crdt.tables.cells import (
     HASHED,
     IN_RECORD,
     LONG,
+    MIXED_TIMES,
     NONE,
     UNHASHABLE,
     Key,
@@ -116,7 +117,7 @@ class Lookup:
     def _can_sort(self, column: int) -> bool:
         if self._table.is_scanned(column) and self._rest.conditions:
             return False  # those must be tested on all records, in the order of their ids
-        return self._has_order(column)
+        return self._table.kind_counts[column].keys() - {NONE} in MIXED_TIMES or self._has_order(column)
 
     def _narrowest_first(self) -> list[Span]:
         """Return the spans and then the filters. It takes time in proportion to the narrowest span."""

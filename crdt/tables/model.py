@@ -10,35 +10,40 @@ not stored, and neither is a counter at 0, so reading adds those fields back.
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import is_dataclass
-from datetime import date, datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
+from operator import attrgetter, length_hint
 from types import NoneType
 from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.core.value import Value, check_key
+from gossamer.crdt.core.sizes import STORED_BYTES_MAX, WRITE_BYTES_MAX, Oversized
+from gossamer.crdt.core.value import Value, check_key, pack_unchecked
 from gossamer.crdt.tables.query import Query, Range, require_one_kind, zero_of
 from gossamer.crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, without_none
 from gossamer.crdt.tables.unstable_defaults import UnstableDefaults
 from gossamer.crdt.typed.conversion import Mismatch, build
 from gossamer.crdt.typed.converter import Converter, converter_of
 from gossamer.crdt.typed.differences import Difference, is_same_class
-from gossamer.crdt.typed.fields import TYPES_CACHED, has_fields, keys_of, written_key
+from gossamer.crdt.typed.fields import TYPES_CACHED, has_fields, keys_of, pydantic_leaf, written_key
 from gossamer.crdt.typed.forms import Form
 from gossamer.crdt.typed.hints import type_name
 from gossamer.crdt.typed.packing import describe, pack
 from gossamer.crdt.typed.plain import SCALARS, unchecked_plain
 from gossamer.crdt.typed.round_trip import changes, refuse_losses
+from gossamer.crdt.typed.sizes import count_typed
 from gossamer.crdt.types.placeholders import EMPTY
 
 CHECKED_TOGETHER = 256  # records that are read back at once. More objects would start Python's garbage collector
+UNDERCOUNT_MAX = 32  # a plain form is seldom this many times as large as ``count_typed`` has found
+_ONE_WRITE = "one write of a record"
 _TYPED_KINDS = frozenset({"leaf", "choice", "union", "list", "tuple", "dict", "structure"})
 
 # Matches one step in the path of a ``Mismatch``: an index, a key in brackets, or a dot and a name.
@@ -53,6 +58,7 @@ class PlainModel(Hashable, Protocol):
     """The model interface that ``Rows`` uses. It is backed by a record class, or by a client's schema."""
 
     shape: Shape
+    time_keys: tuple[str, ...]  # the stored keys of the record's own fields that hold a datetime or a time
 
     def record(self, plain: Value) -> Any:
         """An object with the fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
@@ -82,6 +88,11 @@ class Model:
             )
         self.forms = {field.name: field.form for field in root.fields if field.name}
         self.names = {key: field.name for key, field in fields_by_key(root).items() if field.name}  # by stored key
+        keys = {name: self.key_of(name) for name in self.forms}
+        self.time_keys = tuple(keys[name] for name, form in self.forms.items() if _is_time(form))
+        self._collections = [
+            (name, key, size) for name, key in keys.items() if (size := self.shape.at(key).entry_bytes_min)
+        ]
         is_nested = any(part.fields for form in self.forms.values() for part in form.below())
         self._needs_walk = shapes.has_items or is_nested
         # Some models cannot read the stored form as it is: keys are stored as strings, and another version of the
@@ -104,14 +115,52 @@ class Model:
             _walk(record, plain, sources)
         return plain
 
-    def checked(self, record: Any, sources: Sources) -> Value:
-        """Like ``plain``, after the validators of the model. Raises ``InvalidValue`` unless it can be read back."""
+    def checked(self, record: Any, sources: Sources, former: Callable[[], Value] | None = None) -> Value:
+        """Like ``plain``, after the validators of the model. Raises ``InvalidValue`` unless it can be read back.
+
+        The record may exceed the limit of one write by the size of the ``former`` version, which it is to replace.
+        """
+        if self._collections:
+            self._require_few_entries(record, former)
+        try:
+            return self._checked(record, sources, WRITE_BYTES_MAX)
+        except Oversized as error:
+            replaced = None if former is None else former()
+            if type(replaced) is not dict:
+                raise _oversized(error, 0) from None
+        former_bytes = len(pack_unchecked(replaced))
+        try:
+            return self._checked(record, sources, WRITE_BYTES_MAX + former_bytes)
+        except Oversized as error:
+            raise _oversized(error, former_bytes) from None
+
+    def _require_few_entries(self, record: Any, former: Callable[[], Value] | None) -> None:
+        """A change takes more for a small entry than the plain form does, so their number can decide before that."""
+        for name, key, entry_bytes in self._collections:
+            added = length_hint(getattr(record, name, None))
+            if added * entry_bytes <= WRITE_BYTES_MAX:
+                continue
+            replaced = None if former is None else former()
+            added -= length_hint(replaced.get(key)) if type(replaced) is dict else 0
+            if added * entry_bytes > WRITE_BYTES_MAX:
+                error = Oversized(added * entry_bytes, WRITE_BYTES_MAX, _ONE_WRITE)
+                error.below(key)
+                raise error
+
+    def checked_stored(self, record: Any) -> Value:
+        """Like ``checked``, for a version that was stored before, and that edits may have grown to any size."""
+        return self._checked(record, {}, STORED_BYTES_MAX)
+
+    def _checked(self, record: Any, sources: Sources, bytes_max: int) -> Value:
         cls = type(record)
         is_redefined = not isinstance(record, self.cls)
         if is_redefined and not is_same_class(cls, self.cls):
             origin = f"{cls.__module__}." if cls.__name__ == self.name else ""
             raise InvalidValue(f"expected a {self.name}, got {origin}{cls.__name__}")
+        least_bytes = count_typed(record, bytes_max)
         plain = self.plain(record, sources)
+        if least_bytes * UNDERCOUNT_MAX > bytes_max:
+            _require_size(plain, bytes_max)
         back = self.converted(plain)
         if _is_equal(back, record):
             return plain
@@ -135,6 +184,9 @@ class Model:
         if not self._checks_batches or set(map(type, records)) != {self.cls}:
             return None
         try:
+            for at in range(0, len(records), CHECKED_TOGETHER):
+                columns = [[*map(attrgetter(name), records[at : at + CHECKED_TOGETHER])] for name in self.forms]
+                count_typed(columns, WRITE_BYTES_MAX)  # if they fit together, each does
             plains: list[Value] = unchecked_plain(records)
         except Exception:  # noqa: BLE001 - ``checked`` has the better error
             return None
@@ -143,11 +195,13 @@ class Model:
         are_equal = (_is_equal(self._converted_all(plains[part]), records[part]) for part in parts)
         return plains if has_all_fields and all(are_equal) else None
 
-    def checked_as(self, id: str, record: Any, sources: Sources | None = None) -> Value:
+    def checked_as(
+        self, id: str, record: Any, sources: Sources | None = None, former: Callable[[], Value] | None = None
+    ) -> Value:
         """Like ``checked``, for the record with this id."""
         check_key(id)
         try:
-            return self.checked(record, {} if sources is None else sources)
+            return self.checked(record, {} if sources is None else sources, former)
         except InvalidValue as wrong:
             wrong.below(id)
             raise
@@ -267,6 +321,30 @@ class Model:
         if type(value) is form.cls or any(part.kind in ("any", "unknown") for part in form.below()):
             return value
         return _built(form, name, value)
+
+
+def _is_time(form: Form) -> bool:
+    form = without_none(form)
+    return (pydantic_leaf(form.annotation) or form.cls) in (datetime, time)
+
+
+def _require_size(plain: Value, bytes_max: int) -> None:
+    """Raise ``Oversized``, which names the largest field."""
+    try:
+        sizes = {key: len(pack_unchecked(entry)) for key, entry in plain.items()}
+    except (TypeError, ValueError, OverflowError):
+        return  # the write has the better error
+    if sum(sizes.values()) > bytes_max:
+        error = Oversized(sum(sizes.values()), bytes_max)
+        error.below(max(sizes, key=sizes.__getitem__))
+        raise error
+
+
+def _oversized(error: Oversized, former_bytes: int) -> Oversized:
+    """The error for a write, which does not include the ``former_bytes`` that the record has already."""
+    of_write = Oversized(error.size - former_bytes, WRITE_BYTES_MAX, _ONE_WRITE)
+    of_write.path = error.path
+    return of_write
 
 
 def _has_only_scalars(form: Form) -> bool:

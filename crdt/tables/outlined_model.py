@@ -31,6 +31,7 @@ class OutlinedModel:
         self.outline = outline
         self.shape = _shape_of(outline.shapes)
         self.columns = {field.name: field for field in outline.type.fields if field.type.is_scalar}
+        self.time_keys = tuple(field.key for field in outline.type.fields if field.type.kind in ("datetime", "time"))
         self._type = outline.type
         self._defaults = {field.key: field.default[0] for field in outline.type.fields if field.default}
         optional = [name for name, field in self.columns.items() if field.default and not outline.is_complete]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import decimal
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Any, TypeAlias
@@ -18,6 +18,8 @@ SortKey: TypeAlias = tuple[str, Any]  # what kind of value it is, and a value th
 
 NO_VALUE = ""  # the kind of None, which sorts before all others
 UNORDERED = "an unorderable value"
+TIME_KINDS = [{f"{noun} with a time zone", f"{noun} without a time zone"} for noun in ("a datetime", "a time")]
+_SOME_DAY = date(2000, 1, 2)
 _KINDS = (
     (str, "a text"),
     (int | float | Decimal, "a number"),
@@ -95,7 +97,11 @@ class Query:
         if self.order is None:
             return sorted(ids, reverse=self.is_descending)[self.offset : self.end]
         keys = {id: order_key(value_of(id, self.order)) for id in sorted(ids)}
-        require_one_kind(self.order, {kind: id for id, (kind, _) in keys.items()})
+        examples = {kind: id for id, (kind, _) in keys.items()}
+        if examples.keys() - {NO_VALUE} in TIME_KINDS:
+            keys = {id: (NO_VALUE, "" if kind == NO_VALUE else time_text(value)) for id, (kind, value) in keys.items()}
+        else:
+            require_one_kind(self.order, examples)
         # The sort is stable, so equal values keep the order of their ids.
         return sorted(keys, key=keys.__getitem__, reverse=self.is_descending)[self.offset : self.end]
 
@@ -129,6 +135,26 @@ def order_key(value: Any) -> SortKey:
     """Like ``sort_key``, for the order of a result. An enum that is no text or number is ordered by its value."""
     key = sort_key(value)
     return sort_key(value.value) if key[0] == UNORDERED and isinstance(value, Enum) else key
+
+
+def time_text(value: datetime | time) -> str:
+    """Return a datetime or time as SQL sees it. These texts also order those with a zone among those without."""
+    if isinstance(value, datetime):
+        return datetime.isoformat(in_utc(value) or value, " ")
+    return time.isoformat(in_utc(value) or value)
+
+
+def in_utc(value: Any) -> Any:
+    """Convert an aware datetime or time to UTC. Returns None if that would leave the calendar or the day."""
+    if value.utcoffset() is None:
+        return value
+    if isinstance(value, time):
+        moment = datetime.combine(_SOME_DAY, value).astimezone(UTC)
+        return moment.timetz() if moment.date() == _SOME_DAY else None
+    try:
+        return value.astimezone(UTC)
+    except OverflowError:
+        return None
 
 
 def require_one_kind(field: str, examples: Mapping[str, str], wanted: Range | None = None) -> None:

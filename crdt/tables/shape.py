@@ -15,7 +15,9 @@ from types import NoneType
 from typing import Annotated, Any, get_args, get_origin
 
 from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.sizes import WRITE_BYTES_MAX
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.packing import UNPACKED_MAX
 from gossamer.crdt.typed.fields import keys_of, model_fields
 from gossamer.crdt.typed.forms import Field, Form
 from gossamer.crdt.typed.hints import Unresolved, type_name
@@ -23,6 +25,9 @@ from gossamer.crdt.types.counter import Counter
 from gossamer.crdt.types.handle import Handle
 from gossamer.crdt.types.placeholders import EMPTY
 from gossamer.crdt.types.text import Text
+
+ITEM_BYTES_MIN = 3  # of an item of a list, with its header
+WRITTEN_BYTES_MIN = 13  # of the operation that writes a register in a record, with its path
 
 
 class Shape:
@@ -53,6 +58,16 @@ class Shape:
     @cached_property
     def has_lists(self) -> bool:
         return any(field.kind == "list" for field in self.fields.values())
+
+    @cached_property
+    def entry_bytes_min(self) -> int:
+        """The least that a change takes for each entry of a list, set or dict. 0 for other shapes."""
+        if self.kind == "set":
+            return WRITE_BYTES_MAX // UNPACKED_MAX
+        if self.kind == "list":
+            fields = () if self.entries is None else self.entries.fields.values()
+            return ITEM_BYTES_MIN + WRITTEN_BYTES_MIN * any(field.kind == "register" for field in fields)
+        return WRITTEN_BYTES_MIN if self.kind == "map" and self.entries is not None else 0
 
     def at(self, key: str) -> Shape:
         return self.fields.get(key) or self.entries or REGISTER

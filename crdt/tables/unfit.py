@@ -36,14 +36,6 @@ class UnfitLog:
                 f"{reason!r:.400}. `invalid()` lists all such records, and with `strict=True` queries raise instead"
             )
 
-    def report_mixed_times(self, field: str) -> None:
-        if field not in self._causes:
-            self._causes.add(field)
-            host.warn(
-                f"the field {field!r} of the table {self._key!r} has datetimes with and without a time zone. A range "
-                "or an order that covers both raises `InvalidValue`: give all of them a zone"
-            )
-
 
 def report_replaced_item(key: str, path: tuple[str, ...], first_field: str) -> None:
     host.warn(

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.core.value import Value
+from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.tables.change import RecordChange
 from gossamer.crdt.tables.edits import is_equal, is_same, match_items
 from gossamer.crdt.tables.model import Model
@@ -18,16 +18,21 @@ from gossamer.crdt.tables.shape import REGISTER, Shape
 
 def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value, Value]:
     """The plain forms of the arguments of ``save``. Raises ``InvalidValue``."""
-    old = model.checked_as(id, base)
-    return old, _with_base_spelling(model.shape, old, model.checked_as(id, record))
+    check_key(id)
+    try:
+        old = model.checked_stored(base)
+    except InvalidValue as wrong:
+        wrong.below(id)
+        raise
+    return old, _with_base_spelling(model.shape, old, model.checked_as(id, record, former=lambda: old))
 
 
 def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, Value]:
     """The record before and after ``change``, or None where it is absent. Raises ``InvalidValue``."""
     if not change._is_whole:
         raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
-    before = None if change.old is None else model.checked(change.old, {})
-    after = None if change.new is None else model.checked(change.new, {})
+    before = None if change.old is None else model.checked_stored(change.old)
+    after = None if change.new is None else model.checked_stored(change.new)
     return getattr(change, "_deleted", before), after
 
 

@@ -10,7 +10,7 @@ An edit works with three versions of a value. The program began with ``old`` and
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -72,8 +72,14 @@ def created_part(doc: DocumentWriter, record: Keys, path: Keys, kind: str | None
 class RecordWriter:
     """Writes to the record that ``stored`` has just read, as one change. Paths begin at the record."""
 
-    def __init__(self, stored: StoredRecord, shape: Shape, origin: EditOrigin | None = None) -> None:
-        """``origin`` is what the program has based its edit on, if that may be an earlier state."""
+    def __init__(
+        self, stored: StoredRecord, shape: Shape, origin: EditOrigin | None = None, is_atomic: bool = True
+    ) -> None:
+        """``origin`` is what the program has based its edit on, if that may be an earlier state.
+
+        Unless it ``is_atomic``, it writes as many changes as their size needs, and an error undoes nothing.
+        """
+        self._together = stored.doc.together if is_atomic else nullcontext
         self._origin = origin or EditOrigin(stored)
         self._read = self._origin.stored
         self._removed_since = _removed_since(shape, self._origin, stored)
@@ -85,12 +91,21 @@ class RecordWriter:
     def create(self, value: dict[str, Value]) -> None:
         key, id = self._stored.path
         self._stored.parts.clear()
-        with self._doc.together():
+        with self._together():
             remove_remnants(self._doc, key, id)
             self._edit_map((), self._shape, {}, value, {})
             self._keep_if_empty(value)
             parts = [created_part(self._doc, (key, id), path, kind) for path, kind in self._marked.items()]
-            assign(self._doc, (TABLE_MARKS + key, RECORDS, id), parts)
+            try:
+                assign(self._doc, (TABLE_MARKS + key, RECORDS, id), parts)
+            except InvalidValue:  # edits have added more parts than one mark can list
+                assign(self._doc, (TABLE_MARKS + key, RECORDS, id), [])
+                self._write_marks()
+
+    def _write_marks(self) -> None:
+        key, id = self._stored.path
+        for path, kind in self._marked.items():
+            assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
 
     def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
         """Write what differs between ``old`` and ``new``. The record may have changed since ``old`` was read."""
@@ -101,12 +116,11 @@ class RecordWriter:
             field for field in differing if not is_equal(self._shape.at(field), old.get(field, ABSENT), new[field])
         ]
         key, id = self._stored.path
-        with self._doc.together():
+        with self._together():
             expand_plain_value(self._stored)
             self._edit_map((), self._shape, old, new, self._stored.value)
             self._keep_if_empty({field: new[field] for field in new if field in changed or field in self._stored.value})
-            for path, kind in self._marked.items():
-                assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
+            self._write_marks()
             for field in changed:
                 if self._shape.at(field).kind_for(new[field]) != "register":
                     assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), None)

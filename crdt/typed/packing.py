@@ -12,11 +12,13 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.core.sizes import Oversized
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.crdt.typed.fields import fields_of
 from gossamer.crdt.typed.hints import type_name
 from gossamer.crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.sizes import count_typed
 
 DEPTH_MAX = 128  # levels of nesting; the decoder takes one of Python's 1,000 stack frames for each
 
@@ -34,6 +36,15 @@ def pack(value: Any, *, limit_depth: bool = True) -> bytes:
         return _encoded(value) if limit_depth else _encode(plain(value))
     except Exception as error:  # noqa: BLE001 - serializers of the application raise anything
         raise _locate(value, error) from None
+
+
+def require_size(value: Any, bytes_max: int) -> None:
+    """Raise ``Mismatch`` if ``value`` is too large to be worth packing. The caller checks the exact size afterwards."""
+    try:
+        count_typed(value, bytes_max)
+    except Oversized as error:
+        reason = f"the size of at least {error.size} bytes exceeds the limit of {bytes_max}"
+        raise Mismatch(reason, error.where, "store large data as a blob") from None
 
 
 def unpack(raw: bytes, wanted: Any = Any) -> Any:

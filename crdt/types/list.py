@@ -16,6 +16,7 @@ from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.path import Name, Step
 from gossamer.crdt.core.removal import latest, write_totals
+from gossamer.crdt.core.sizes import WRITE_BYTES_MAX, Oversized
 from gossamer.crdt.core.value import VALUE_BYTES_MAX, Value, pack, unpack
 from gossamer.crdt.sequence.arranging import moves
 from gossamer.crdt.sequence.edits import RANGES_MAX, write_targets
@@ -39,6 +40,7 @@ from gossamer.crdt.types.placeholders import default_of
 H = TypeVar("H", bound=Handle)
 
 ELEMENT_HEADER_BYTES = 5  # the most that MessagePack puts before a string of bytes
+ELEMENT_HEADER_BYTES_MIN = 2
 
 
 class List(SequenceHandle, Places[int]):
@@ -91,7 +93,7 @@ class List(SequenceHandle, Places[int]):
 
     def extend(self, values: Iterable[Value]) -> None:
         """Add ``values`` at the end, as one change."""
-        self._insert(len(self), [self._raw(value) for value in values])
+        self._insert(len(self), self._raws(values))
 
     def move(self, source: int, to: int) -> None:
         """Move an element, like ``insert(to, pop(source))``. Concurrent moves never duplicate it: one of them wins."""
@@ -170,7 +172,7 @@ class List(SequenceHandle, Places[int]):
     def __setitem__(self, index: int | slice, value: Any) -> None:
         """Replace an element, as one change. After two concurrent replacements, the list has both new values."""
         if isinstance(index, slice):
-            self._replace(index, [self._raw(element) for element in value])
+            self._replace(index, self._raws(value))
             return
         raw = self._raw(value)
         del_at = self._checked(index)
@@ -277,6 +279,18 @@ class List(SequenceHandle, Places[int]):
             return pack(self._shown(held, name)) == raw
         except InvalidValue:
             return False  # it exceeds the limits of a value, so it cannot equal one
+
+    def _raws(self, values: Iterable[Any]) -> list[bytes]:
+        """Like ``_raw`` for each. Stops once they cannot fit one write."""
+        raws = []
+        size = 0
+        for value in values:
+            raw = self._raw(value)
+            raws.append(raw)
+            size += len(raw) if raw[0] == OBJECT else len(raw) + ELEMENT_HEADER_BYTES_MIN
+            if size > WRITE_BYTES_MAX:
+                raise Oversized(size, WRITE_BYTES_MAX, "one write")
+        return raws
 
     def _raw(self, value: Any) -> bytes:
         """Return the bytes of an element for a value, or for a type such as ``Map``."""

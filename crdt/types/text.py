@@ -17,6 +17,7 @@ from gossamer.crdt.core.causal import Needs, register
 from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
 from gossamer.crdt.core.path import SHORT_KEY
+from gossamer.crdt.core.sizes import WRITE_BYTES_MAX, Oversized
 from gossamer.crdt.core.value import VALUE_BYTES_MAX
 from gossamer.crdt.sequence.difference import Edit, difference
 from gossamer.crdt.sequence.edits import Erase, Insert
@@ -138,8 +139,8 @@ class Text(StringMethods):
 
     def insert(self, index: int, text: str) -> None:
         """Insert ``text`` before ``index``. Raises ``InvalidValue`` if it is not a valid string."""
-        if type(text) is not str or not text.isascii():
-            _require_text(text)
+        if type(text) is not str or not text.isascii() or len(text) > WRITE_BYTES_MAX:
+            _require_text(text, WRITE_BYTES_MAX)
         doc = self._doc
         store = doc.target(self._wire, TextStore, False)
         stored = 0 if store is None else store.spans.live
@@ -180,7 +181,7 @@ class Text(StringMethods):
         """
         if type(index) is str:
             return self.value.replace(index, count, text)
-        _require_text(text)
+        _require_text(text, WRITE_BYTES_MAX)
         index, count = self._checked_range(index, count)
         with self._doc.together():
             self._remove(index, count)
@@ -192,16 +193,20 @@ class Text(StringMethods):
 
         ``base`` defaults to the current text. Edits that other replicas have made since ``base`` are kept.
         """
-        for text in (new, "" if base is None else base):
-            _require_text(text)
-        now = self.value
-        edits = difference(now if base is None else base, new)
-        if base is not None and base != now:
-            edits = _rebase_edits(base, now, edits)
+        old = self.value if base is None else base
+        _require_text(old)
+        _require_text(new, len(old) + WRITE_BYTES_MAX)
+        edits = self._edits(old, new)
         with self._doc.together():
             for begin, end, text in reversed(edits):  # from the end, so that the other indices stay valid
                 self.delete(begin, end - begin)
                 self.insert(begin, text)
+
+    def _edits(self, base: str, new: str) -> list[Edit]:
+        """Return the difference between ``base`` and ``new``, as edits of the current text."""
+        now = self.value
+        edits = difference(base, new)
+        return edits if base == now else _rebase_edits(base, now, edits)
 
     @overload
     def __getitem__(self, index: int) -> str: ...
@@ -252,10 +257,12 @@ class Text(StringMethods):
         return index, count
 
 
-def _require_text(text: object) -> None:
-    """Raise ``InvalidValue`` unless ``text`` is a string that UTF-8 can encode."""
+def _require_text(text: object, length_max: int | None = None) -> None:
+    """Raise ``InvalidValue`` unless ``text`` is a string that UTF-8 can encode, and not too long for one write."""
     if type(text) is not str:
         raise InvalidValue(f"text must be a str, got {type(text).__name__}")
+    if length_max is not None and len(text) > length_max:
+        raise Oversized(len(text) - length_max + WRITE_BYTES_MAX, WRITE_BYTES_MAX, "one write")
     try:
         text.encode()
     except UnicodeEncodeError as wrong:

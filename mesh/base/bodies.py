@@ -12,7 +12,8 @@ from typing import Any
 
 import msgspec
 
-from gossamer.transport.codec import VALUE_BYTES_MAX, check_nesting, decode_extended, encode_value
+from gossamer.crdt.core.sizes import Oversized
+from gossamer.transport.codec import VALUE_BYTES_MAX, check_nesting, decode_extended, encode_value, too_large
 from gossamer.transport.errors import ValueRefused
 
 
@@ -24,8 +25,13 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     from gossamer.crdt.typed.conversion import Mismatch
     from gossamer.crdt.typed.packing import pack
     from gossamer.crdt.typed.plain import plain
+    from gossamer.crdt.typed.sizes import count_typed
 
-    check_nesting(value)  # first, since a conversion copies a list as often as it is referred to
+    try:
+        count_typed(value, bytes_max)
+    except Oversized as error:
+        raise too_large(error) from None
+    check_nesting(value)
     with suppress(Exception):  # the usual case is fast; what went wrong is found and named below
         return encode_value(plain(value), bytes_max)
     try:

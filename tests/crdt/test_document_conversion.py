@@ -115,7 +115,7 @@ def test_what_looks_like_a_mark_is_kept_apart() -> None:
         ({"n": [[1 << 90]]}, ("n", 0, 0), "n[0][0]: "),
         ({"k": [{"x" * 600: 1 << 70}]}, ("k", 0, "x" * 600), "k[0].xxxx"),
         ({"k": [{"\ud800": 1}]}, ("k", 0), "k[0]: "), ({"k": [{"t": "\ud800"}]}, ("k", 0, "t"), "k[0].t: "),
-        ({"k": {"body": b"x" * 300_000}}, ("k", "body"), "k.body: value must be at most 262144 bytes, got 300005"),
+        ({"k": {"body": b"x" * 300_000}}, ("k", "body"), "k.body: value must be at most 262144 bytes, got at least"),
         ({"k": {1: 2}}, ("k",), "k: dict keys"),
         ({1: 2}, (), "key must be a str, got int"), ({"a": {"$bytes": 1}}, None, ""),
     ],

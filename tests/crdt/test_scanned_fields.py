@@ -15,7 +15,7 @@ from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.index import index_of
 from gossamer.crdt.tables.model import model_of
 from tests.crdt.queries import Size
-from tests.crdt.test_table_cells import AWKWARD, EAST
+from tests.crdt.test_table_cells import AWKWARD, EAST, store_unchecked
 from tests.crdt.test_table_merges import some
 
 pytestmark = pytest.mark.usefixtures("small_blocks", "scanned_fields")
@@ -41,7 +41,7 @@ VALUES = AWKWARD | {
     Size: [*Size],
     Level: [*Level],
 }
-TIMES = [NOON] * 9 + [NOON.replace(tzinfo=None)]  # a range or an order fails on the last
+TIMES = [NOON] * 9 + [NOON.replace(tzinfo=None)]  # a range fails on the last
 MODELS = {kind: make_dataclass("Item", [("value", kind), ("group", int), ("at", datetime)]) for kind in VALUES}
 
 
@@ -67,12 +67,13 @@ def test_stored_fields_change_no_result_no_type_and_no_error(annotation, rng):
     values = [value for value in VALUES[annotation] if value == value]
     values = rng.sample(values, rng.randint(1, len(values)))
     index = rng.choice([(), (), "group", "at", "value"])
-    plain, scanned = (Document("a").table("t", model, index=index) for _ in range(2))
+    docs = [Document("a"), Document("a")]
+    plain, scanned = (doc.table("t", model, index=index) for doc in docs)
     for count in [12] + [1] * 11:
         deleted, *ids = rng.sample("abcdefghijklmn", count + 1)
         written = {id: model(rng.choice(values), rng.randrange(3), rng.choice(TIMES)) for id in ids}
-        for table in (plain, scanned):
-            table.update(written)
+        for doc, table in zip(docs, (plain, scanned), strict=True):
+            store_unchecked(doc, model, written)
             table.pop(deleted, None)
         low, high = rng.choices([None, *VALUES[annotation]], k=2)
         where = rng.choice([{}, {"value": low}, {"value": Range(low, high)}])

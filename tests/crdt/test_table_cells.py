@@ -17,7 +17,8 @@ from hypothesis import strategies as st
 from gossamer import register_type
 from gossamer.crdt import Document, InvalidValue, Range
 from gossamer.crdt.tables.cells import HASHED, indexed_cells_of, key_of, scanned_cells_of
-from gossamer.crdt.tables.model import Model
+from gossamer.crdt.tables.model import Model, model_of
+from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.mesh.state.disk import index_definition
 from tests.crdt.test_table_merges import some
@@ -78,6 +79,12 @@ AWKWARD = {
 MODELS = {annotation: make_dataclass("Item", [("value", annotation), ("group", int)]) for annotation in AWKWARD}
 
 
+def store_unchecked(doc, model, records):
+    """Store records that may mix times with and without a zone, as concurrent writes can."""
+    plains = {id: model_of(model).checked(record, {}) for id, record in records.items()}
+    Rows(doc, "t", model_of(model), is_restoring=True).update(plains)
+
+
 def outcome(query):
     try:
         return repr(query())
@@ -93,9 +100,11 @@ def test_an_index_changes_no_result_and_no_refusal(annotation, rng):
     model = MODELS[annotation]
     values = rng.sample(AWKWARD[annotation], rng.randint(1, len(AWKWARD[annotation])))
     records = {str(number): model(rng.choice(values), rng.randrange(3)) for number in range(12)}
-    tables = [Document("a").table("t", model, index=index) for index in ((), ("value", "group"))]
-    for table in tables:
-        table.update({id: record for id, record in records.items() if record.value == record.value})
+    tables = []
+    for index in ((), ("value", "group")):
+        doc = Document("a")
+        tables.append(doc.table("t", model, index=index))
+        store_unchecked(doc, model, {id: record for id, record in records.items() if record.value == record.value})
     low, high = rng.choices([None, *AWKWARD[annotation]], k=2)
     for where in ({}, {"value": low}, {"value": Range(low, high)}):
         where |= rng.choice([{}, {"group": 1}])
@@ -115,12 +124,13 @@ def test_the_kept_count_of_a_frequent_value_follows_writes(annotation, rng):
     model = MODELS[annotation]
     values = [value for value in AWKWARD[annotation] if value == value]
     values = rng.sample(values, min(3, len(values)))
-    table = Document("a").table("t", model, index=("group", "value"))
+    doc = Document("a")
+    table = doc.table("t", model, index=("group", "value"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("gossamer.crdt.tables.mirror_table.FREQUENT_ROWS", 2)
         for _ in range(6):
             table.pop(rng.choice("abcdefgh"), None)
-            table.update({id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})
+            store_unchecked(doc, model, {id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})
             stored = [record.value for record in table.values()]
             assert [table.count({"value": value}) for value in values] == [*map(stored.count, values)]
 
@@ -189,15 +199,18 @@ def test_enums_are_ordered_by_their_values(index):
 @pytest.mark.parametrize("index", [(), "at", ("desk", "at")])
 def test_a_naive_time_stops_only_the_queries_that_cover_its_record(index, caplog):
     noon = datetime(2027, 1, 4, 12, tzinfo=UTC)
-    tickets = Document("a").table("t", Ticket, index=index)
+    doc = Document("a")
+    tickets = doc.table("t", Ticket, index=index)
     tickets.update({str(hours): Ticket(Status.OPEN, "hall", noon - timedelta(hours=hours)) for hours in range(3)})
-    tickets["naive"] = Ticket(Status.OPEN, "cellar", datetime(2027, 1, 4))
+    other = Document("b")
+    other.table("t", Ticket)["naive"] = Ticket(Status.OPEN, "cellar", datetime(2027, 1, 4))
+    doc.join(other.snapshot())
     recent = Range(noon - timedelta(hours=1), None)
     assert tickets.count({"at": recent, "desk": "hall"}) == 2
     assert list(tickets.select({"desk": "hall"}, order="at", limit=1)) == ["2"]
     with pytest.raises(InvalidValue, match="'naive'"):
         tickets.count({"at": recent})
-    assert len(caplog.messages) == bool(index)
+    assert not caplog.messages
 
 
 @pytest.mark.usefixtures("small_blocks")

@@ -79,10 +79,9 @@ def test_times_with_and_without_a_zone_are_not_compared_in_silence(index):
     naive = datetime(2026, 1, 1)
     with pytest.raises(InvalidValue, match=r"'aware'.* with .*zone.*range.*without"):
         sales.count({"at": Range(naive, None)})
-    sales["naive"] = replace(sale, at=naive)
-    with pytest.raises(InvalidValue, match=r"'naive'.*without.*zone"):
-        sales.select(order="at", limit=1)
-    assert list(sales.where(at=naive)) == ["naive"]
+    with pytest.raises(InvalidValue, match=r"naive.at: .*no time zone.*'aware'"):
+        sales["naive"] = replace(sale, at=naive)
+    assert not sales.where(at=naive)
 
 
 @pytest.mark.parametrize(

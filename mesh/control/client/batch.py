@@ -121,4 +121,4 @@ class ClientBatch:
                 if isinstance(write, requests.BatchPut):
                     table._try_put(copy, write.id, write.record)
                 else:
-                    write.apply(Rows(copy, table._key, table._model))
+                    write.apply(Rows(copy, table._key, table._model, is_restoring=True))

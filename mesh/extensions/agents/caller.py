@@ -33,7 +33,7 @@ from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.directory import Directory, Offer
 from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
 from gossamer.mesh.extensions.agents.job_progress import JobProgress
-from gossamer.mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
+from gossamer.mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack, within_limit
 from gossamer.mesh.extensions.agents.metrics import AgentMetrics
 from gossamer.mesh.extensions.agents.provider_choice import LoadBalancer, Provider
 from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
@@ -513,7 +513,7 @@ class Caller:
         """Build the request body. Large arguments go into ``transfer``."""
         replace = msgspec.structs.replace
         ask = Ask(
-            plain(arguments),
+            plain(within_limit(arguments, "the arguments")),
             is_external=selector.is_external,
             acting_for=selector.acting_for,
             transfer=transfer.id,
@@ -531,7 +531,7 @@ class Caller:
                 ask,
                 conversation=conversation.id,
                 saved=conversation.saved,
-                observed=plain(conversation.observed),
+                observed=plain(within_limit(conversation.observed, "the conversation")),
                 interrupted=conversation.interrupted,
             )
         if (message := as_message(as_body(ask))) is not None:

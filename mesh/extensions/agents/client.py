@@ -16,6 +16,7 @@ from gossamer.mesh.extensions.agents.caller import RETRIES, Answers
 from gossamer.mesh.extensions.agents.control import Call, CallStream, Turn
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.extension import matching
+from gossamer.mesh.extensions.agents.large_values import within_limit
 from gossamer.mesh.extensions.agents.parameters import plain
 from gossamer.mesh.extensions.agents.records import AgentRecord
 from gossamer.mesh.extensions.agents.results import as_type
@@ -90,7 +91,8 @@ async def _call(
 ) -> Any:  # fmt: skip
     """See ``Node.call``. A call whose member fails counts as one whose answer was lost."""
     connection = connect()
-    clock, arguments, repeated = asyncio.get_running_loop().time, plain(arguments), 0
+    arguments = plain(within_limit(arguments, "the arguments"))
+    clock, repeated = asyncio.get_running_loop().time, 0
     deadline = None if timeout is None else clock() + timeout
     attempt = connection.attempt()
     while True:
@@ -120,6 +122,7 @@ async def _stream(
 ) -> AsyncGenerator[Any, None]:  # fmt: skip
     """See ``Node.call``. Raises ``AnswerLost`` if the member fails."""
     connection = connect()
+    within_limit(arguments, "the arguments")
     attempt = connection.attempt()
     while True:
         with attempt:
@@ -158,7 +161,8 @@ def _turn(connection: Connection, conversation: Conversation) -> Turn:
     conversation.id = conversation.id or connection.env.entropy(16).hex()
     conversation.sent = len(conversation.observed)
     provider = conversation.provider and (bytes(conversation.provider[0]), conversation.provider[1])
-    return Turn(conversation.id, conversation.saved, plain(conversation.observed), conversation.interrupted, provider)
+    observed = plain(within_limit(conversation.observed, "the conversation"))
+    return Turn(conversation.id, conversation.saved, observed, conversation.interrupted, provider)
 
 
 def _end(conversation: Conversation | None, outcome: Any) -> None:

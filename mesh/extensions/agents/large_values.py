@@ -14,8 +14,10 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.core.sizes import Oversized
 from gossamer.crdt.typed import packing
 from gossamer.crdt.typed.conversion import Mismatch
+from gossamer.crdt.typed.sizes import count_typed
 from gossamer.mesh.base.errors import Busy
 from gossamer.mesh.base.waits import retry
 from gossamer.mesh.core.extension import Context
@@ -49,11 +51,25 @@ def pack(value: Any, what: str) -> bytes:
     return raw
 
 
+def within_limit(value: Any, what: str) -> Any:
+    """Return ``value``, before it is converted. Raises ``ValueRefused`` if it is certain to be too large."""
+    try:
+        count_typed(value, VALUE_BYTES_MAX)
+    except Oversized as error:
+        place = f" at `${error.where}`" if error.path else ""
+        raise _too_large(f"at least {error.size} bytes", what, place) from None
+    return value
+
+
 def check_bytes(size: int, what: str) -> None:
     """Raise ``ValueRefused`` if ``size`` is above the limit."""
     if size > VALUE_BYTES_MAX:
-        limit = f"the limit of {VALUE_BYTES_MAX >> 20} MiB"
-        raise ValueRefused(f"the size of {size} bytes exceeds {limit}; pass a URL, or the name of a blob", what)
+        raise _too_large(f"{size} bytes", what)
+
+
+def _too_large(size: str, what: str, place: str = "") -> ValueRefused:
+    limit = f"the limit of {VALUE_BYTES_MAX >> 20} MiB{place}"
+    return ValueRefused(f"the size of {size} exceeds {limit}; pass a URL, or the name of a blob", what)
 
 
 @dataclass(slots=True)

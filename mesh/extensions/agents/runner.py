@@ -27,7 +27,7 @@ from gossamer.mesh.extensions.agents.call import Answered, Call, NotRun, Observe
 from gossamer.mesh.extensions.agents.errors import RetryAfter
 from gossamer.mesh.extensions.agents.hooks import call_hook
 from gossamer.mesh.extensions.agents.job_activity import Job, JobActivity
-from gossamer.mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
+from gossamer.mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result, within_limit
 from gossamer.mesh.extensions.agents.metrics import CallMetrics
 from gossamer.mesh.extensions.agents.open_calls import OpenCalls
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
@@ -265,7 +265,8 @@ class Runner:
                 self.jobs.begin_call(Job(request.sender, function.name))
             if ask.job:
                 self._running_jobs[request.sender, ask.job] += 1
-            value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
+            result = await threads.call(function.call, (), given, thread_ends.append)
+            value, is_parts = marked(within_limit(result, "the result"))
             if self._guard is not None:
                 self._require_inside(self.agent.namespace, request.sender)
             saved = [_saved_by(call)] if call.conversation and call.is_new else None
@@ -331,7 +332,7 @@ class Runner:
                 async with aclosing(function.call(**given)) as items:
                     async for item in items:
                         self._require_inside(self.agent.namespace, request.sender)
-                        value, is_parts = marked(item)
+                        value, is_parts = marked(within_limit(item, "the result"))
                         if not ask.transfer:
                             yield [value] if call.conversation else value
                         elif (message := as_message([OK, value, is_parts])) is not None:
@@ -494,7 +495,7 @@ class Runner:
 
 def _saved_by(call: Call) -> Any:
     """Return what the function has saved, as plain values. Raises ``ValueRefused`` if no message can carry it."""
-    saved = plain(call.saved)
+    saved = plain(within_limit(call.saved, "the value of `call.save`"))
     try:
         encode_value(saved)
     except ValueRefused as refused:

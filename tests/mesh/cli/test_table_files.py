@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any
@@ -86,6 +87,43 @@ async def test_an_import_with_ids_can_be_repeated(capsys: Capture) -> None:
         report = {"space": "main", "table": "sales", "added": 0, "replaced": 2, "durable": True, "confirmed": None}
         assert json.loads(capsys.readouterr().out) == report | {"reset": ["note"]}
         assert dict(sales) == {**SALES, "other": other}
+
+
+@pytest.mark.parametrize("words", [(), ("--update",)])
+async def test_a_record_that_edits_have_grown_comes_back_from_its_export(words: tuple[str], capsys: Capture) -> None:
+    async with serving() as node:
+        sales = node.table("sales", Sale)
+        sales.update(SALES)
+        for letter in "abc":
+            with sales.edit("007") as sale:
+                sale.tags |= {letter * 200_000, letter.upper() * 200_000}
+        assert await gossamer("table", "export", "sales", *MODEL) == 0
+        exported = capsys.readouterr().out.encode()
+        node.table("copy", Sale).update(SALES if words else {})
+        assert await load(exported, "--id", "id", *words, table="copy") == 0
+        assert dict(node.table("copy", Sale)) == dict(sales)
+
+
+@dataclass
+class Visit:
+    at: datetime
+
+
+async def test_an_import_converts_all_times_of_a_field_or_writes_nothing(capsys: Capture) -> None:
+    async def load_visits(rows: str) -> int:
+        Path("in.csv").write_text(f"id,at\n{rows}")  # noqa: ASYNC240
+        return await gossamer("table", "import", "visits", "in.csv", "--model", f"{__name__}:Visit", "--id", "id")
+
+    async with serving() as node:
+        visits = node.table("visits", Visit)
+        assert await load_visits("a,2027-01-04T09:00:00\nb,2027-01-04T10:00:00Z") == 2
+        assert "row 3: at: this time has a time zone" in capsys.readouterr().err
+        assert not visits
+        assert await load_visits("a,2027-01-04T09:00:00\nb,2027-01-04T10:00:00") == 0
+        assert await load_visits("a,2027-01-04T09:00:00Z") == 2
+        assert "the record 'b' has none" in capsys.readouterr().err
+        assert await load_visits("a,2027-01-04T09:00:00Z\nb,2027-01-04T10:00:00Z") == 0
+        assert all(visit.at.tzinfo for visit in visits.values())
 
 
 async def test_rows_without_ids_are_added_in_their_order_in_each_run(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from tests.test_docs import ROOT
 
 MODULES = (
     "table", "table_batches", "table_expiry", "table_forms", "table_merges", "table_queries", "table_round_trips",
-    "table_trash", "model_changes",
+    "table_sizes", "table_trash", "table_zones", "model_changes",
 )  # fmt: skip
 
 # The rows of the manual, each with a pattern for the cases that fail because of it.

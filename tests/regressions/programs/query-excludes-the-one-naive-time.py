@@ -16,8 +16,11 @@ class Reading:
 
 now = datetime(2027, 1, 4, tzinfo=UTC)
 for index in ((), ("sensor", "at")):
-    readings = Document("logger").table("readings", Reading, index=index)
+    logger = Document("logger")
+    readings = logger.table("readings", Reading, index=index)
     readings.update({str(number): Reading("hall", now - timedelta(minutes=number)) for number in range(90)})
-    readings["naive"] = Reading("cellar", datetime(2027, 1, 4))
+    cellar = Document("cellar")
+    cellar.table("readings", Reading)["naive"] = Reading("cellar", datetime(2027, 1, 4))
+    logger.join(cellar.snapshot())
     last_hour = Range(now - timedelta(hours=1), None)
     assert readings.count({"at": last_hour, "sensor": "hall"}) == 61

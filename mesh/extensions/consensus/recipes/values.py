@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from gossamer.crdt.typed.conversion import Mismatch
-from gossamer.crdt.typed.packing import pack, unpack
+from gossamer.crdt.typed.packing import pack, require_size, unpack
 from gossamer.crdt.typed.plain import SCALARS
 from gossamer.crdt.typed.round_trip import is_copy
 from gossamer.mesh.base.errors import ValueRefused
-from gossamer.mesh.extensions.consensus.base.backend import refused
+from gossamer.mesh.extensions.consensus.base.backend import TRANSACTION_BYTES_MAX, refused
 
 NAME_BYTES_MAX = 256
 KEY_BYTES_MAX = 1024
@@ -39,6 +39,7 @@ def encode_text(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> bytes:
 def pack_value(value: Any) -> bytes:
     """The stored form of a typed value. Raises ``ValueRefused`` if there is none."""
     try:
+        require_size(value, TRANSACTION_BYTES_MAX)
         return pack(value, limit_depth=False)
     except Mismatch as wrong:
         raise refused(f"the value cannot be stored at `${wrong.path:.200}`: {wrong.rule:.300}") from None

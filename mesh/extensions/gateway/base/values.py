@@ -17,7 +17,7 @@ import msgspec
 
 from gossamer.crdt.typed.plain import plain
 from gossamer.crdt.typed.schema_reader import Schema, choices_of, is_untyped, items_of, kinds_of, options_of, takes
-from gossamer.mesh.extensions.agents.large_values import pack
+from gossamer.mesh.extensions.agents.large_values import pack, within_limit
 from gossamer.mesh.extensions.gateway.base.schemas import is_bytes, is_part
 from gossamer.mesh.messaging.content.part import Part, is_parts
 from gossamer.transport.errors import ValueRefused
@@ -46,7 +46,7 @@ class TooLarge(NoParameter):
 def check_size(value: Any, what: str) -> None:
     """Raise ``TooLarge`` if ``value`` may not pass a gateway. ``what`` names it, as in "the result"."""
     try:
-        pack(plain(value), what)
+        pack(plain(within_limit(value, what)), what)
     except ValueRefused as refused:
         raise TooLarge(str(refused)) from None
 

@@ -13,14 +13,13 @@ from msgspec import Raw
 from gossamer.mesh.extensions.records.wire import LINE_BYTES_MAX, Term
 from gossamer.mesh.extensions.tasks.journal.entries import NOTHING, JournalEntry, encode, stored_of, with_stored
 from gossamer.mesh.extensions.tasks.journal.errors import UnfitValue
-from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
+from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX, VALUE_BYTES_MAX
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.transport.tasks import start_later
 
 GATHER_S = 0.05  # an entry that no caller waits for is delayed by this time, so that others can be sent with it
 BACKLOG_BYTES_MAX = 64 << 20  # size of entries that no majority has yet
 ENTRY_BYTES_MAX = LINE_BYTES_MAX - 128  # leaves space for the reference to a large value
-VALUE_BYTES_MAX = 1 << 30
 
 
 class Source(Protocol):

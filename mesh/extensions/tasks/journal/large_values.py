@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
+VALUE_BYTES_MAX = 1 << 30
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 _REFERENCE_TYPE = 1  # the code of the MessagePack extension that holds a ``Large``
 _EXTENSION_MARKERS = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")  # the first bytes of "ext" and "fixext"

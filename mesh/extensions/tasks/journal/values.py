@@ -25,7 +25,7 @@ from gossamer.crdt.typed.defaults import Keys, Made, is_equal, made_parts, with_
 from gossamer.crdt.typed.fields import TYPES_CACHED, fields_of, has_fields
 from gossamer.crdt.typed.hints import annotations_of, resolved, type_name, with_self
 from gossamer.crdt.typed.loose import convert_loosely
-from gossamer.crdt.typed.packing import describe, is_as_wanted, pack, unpack
+from gossamer.crdt.typed.packing import describe, is_as_wanted, pack, require_size, unpack
 from gossamer.crdt.typed.plain import SCALARS, plain
 from gossamer.crdt.typed.round_trip import changes, is_damage, refuse_losses
 from gossamer.crdt.typed.schema_reader import kind_of, parts_of, takes
@@ -34,6 +34,7 @@ from gossamer.mesh.extensions.agents.parameters import Parameters
 from gossamer.mesh.extensions.tasks.journal import failures
 from gossamer.mesh.extensions.tasks.journal.accepted_answers import accepted_answers
 from gossamer.mesh.extensions.tasks.journal.entries import Reading
+from gossamer.mesh.extensions.tasks.journal.large_values import VALUE_BYTES_MAX
 
 TEXT_CHARS_MAX = 1000  # length of the reason in an error, which may quote a large value
 
@@ -70,6 +71,7 @@ def encode(value: Any, wanted: Any = Any) -> bytes:
     Raises ``ValueUnfit`` if it has none, or if ``decode(raw, wanted)`` would fail or would lose a part of it.
     """
     try:
+        require_size(value, VALUE_BYTES_MAX)
         raw = pack(value)
         if is_as_wanted(value, wanted):
             return raw
