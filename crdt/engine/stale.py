@@ -23,10 +23,11 @@ class DerivedIndex(Protocol):
 class Stale:
     """The state that is derived from a document, and that its changes make out of date."""
 
-    __slots__ = ("defaults", "indexes", "warned_tables")
+    __slots__ = ("accepted_times", "defaults", "indexes", "warned_tables")
 
     def __init__(self) -> None:
         self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # table indexes, by key and model
+        self.accepted_times: dict[tuple[str, str], Any] = {}  # by table and field; see ``tables.zones``
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
         self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item
 

@@ -9,7 +9,7 @@ from typing import IO, TypeAlias
 Progress: TypeAlias = Callable[[str, int, int], None]  # takes a stage, the bytes that are done, and all bytes
 
 BLOCK_BYTES = 256 << 10
-# Far more than one write can have. At four bytes a character, refusing a longer row takes 32 MiB.
+# Enough for a record that edits have grown. At four bytes a character, refusing a longer row takes 32 MiB.
 ROW_CHARS_MAX = 8_000_000
 
 
