@@ -309,7 +309,7 @@ class SimNode(Generic[P]):
         """Start the program again, with its current disk.
 
         It has started when this returns, except inside a running coroutine, where this returns at once. ``options``
-        replace arguments of the program from now on, such as ``secret``.
+        replace arguments of the program from now on, such as ``secret`` with ``merge=True``.
         """
         self._options.update(options)
         self._world.is_resealed |= "secret" in options

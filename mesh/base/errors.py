@@ -212,13 +212,16 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
 
 
 class WritesUndone(NotPermitted):
-    """Writes of this node to ``space`` were undone, because its right ended before they reached the mesh."""
+    """Writes of this node to ``space`` were undone, because the mesh cannot accept them.
+
+    Its right to write has ended, it was retired, or it wrote them on a copied data directory and cannot repeat them.
+    """
 
     def __init__(self, space: str) -> None:
         super().__init__(
             f"space {space!r} was not confirmed: writes of this node were undone, because its right to write there "
-            "ended before they reached the mesh. `space.rejected_writes()` lists them; "
-            "write again what still matters when the node has the right again"
+            "ended before they reached the mesh, it was retired, or its data directory is a copy. "
+            "`space.rejected_writes()` lists them; write again what still matters"
         )
         self.space = space
 
@@ -246,14 +249,24 @@ class AnotherThread(UsageError):
 
 class DataOfAnotherMesh(UsageError):
     """The data directory ``data`` belongs to the mesh ``owner`` ("": its name is unknown), not to ``mesh``. Nothing was
-    changed. The secret of a mesh may change, but not its name."""
+    changed.
+
+    If the two names are equal, the directory has another secret, which ``merge=True`` changes. A name cannot change.
+    """
 
     def __init__(self, data: str, owner: str, mesh: str) -> None:
-        whose = f"the mesh {owner!r}" if owner else "a mesh with another name"
-        super().__init__(
-            f"the data directory {data} belongs to {whose}, not to {mesh!r}; nothing was changed. "
-            f"Start with {f'mesh={owner!r}' if owner else 'its former name'}, or use another data directory"
-        )
+        if owner == mesh:
+            super().__init__(
+                f"the data directory {data} belongs to a mesh with another secret; nothing was changed. "
+                "Start with its own secret, or use another data directory. To change its secret, and share all its "
+                "data with the nodes that have the new one, start it once with merge=True"
+            )
+        else:
+            whose = f"the mesh {owner!r}" if owner else "a mesh with another name"
+            super().__init__(
+                f"the data directory {data} belongs to {whose}, not to {mesh!r}; nothing was changed. "
+                f"Start with {f'mesh={owner!r}' if owner else 'its former name'}, or use another data directory"
+            )
         self.data = data
         self.owner = owner
         self.mesh = mesh

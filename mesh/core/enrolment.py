@@ -17,7 +17,7 @@ from gossamer.mesh.trust.invite import Invite
 from gossamer.mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
 from gossamer.mesh.trust.trust import Invitee, Trust
 from gossamer.transport.base import MILLISECOND, Env, Records, Storage
-from gossamer.transport.identity import KEY_BYTES, Identity, Mesh
+from gossamer.transport.identity import KEY_BYTES, Identity, Mesh, Suite
 
 STATEMENTS = "statements"  # the table with all signed statements, by their id
 CHARTER = b"charter"  # in META
@@ -28,6 +28,14 @@ UNCONFIRMED = b"unconfirmed"  # in META: the ticket of a member's new invitation
 def is_enrolled(storage: Records) -> bool:
     """Whether this disk belongs to a mesh with invitations. It then stays so, also if no invitation is given."""
     return any(storage.get(META, key) for key in (CHARTER, SETTLED))
+
+
+def charter_ids(storage: Records, trust: Trust | None, suite: Suite) -> list[bytes]:
+    """Return the ids of the mesh that follow from this node's present invitation, and from that of its last start."""
+    if trust is None:
+        return []
+    stored = storage.get(META, CHARTER)
+    return [trust.id] if stored is None else [trust.id, Trust(stored, suite).id]
 
 
 def enrol(

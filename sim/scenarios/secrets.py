@@ -30,13 +30,13 @@ def change_secret(world: World, node: SimNode, secret: str) -> None:
     if rng.random() < CRASHED_MEANWHILE:
 
         async def begin() -> None:
-            node.restart(secret=secret)
+            node.restart(secret=secret, merge=True)
 
         world.run(begin())
         world.run_for(rng.random() * FIRST_START_S)
         world.sometimes(not node.started, "the power went in the middle of a first start")
         node.crash()
-    node.restart(secret=secret)
+    node.restart(secret=secret, merge=True)
 
 
 def check_vectors(nodes: list[SimNode]) -> None:
@@ -124,7 +124,7 @@ def change_all_secrets(world: World) -> None:
     for node in rng.sample(world.nodes, len(world.nodes)):
         node.stop()
     for node in rng.sample(world.nodes, len(world.nodes)):
-        node.restart(secret="the second")
+        node.restart(secret="the second", merge=True)
     world.run_for(rng.random() * 2.0)
 
 

@@ -117,6 +117,12 @@ def test_a_wrong_value_is_named(name: str, value: object) -> None:
         render(**{name: value})
 
 
+@pytest.mark.parametrize("values", [{}, {"merge": True}])
+def test_pods_change_their_secret_only_on_request(values: dict[str, bool]) -> None:
+    (container,) = render(**values)["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert ("--merge" in container["args"]) == bool(values)
+
+
 def test_numbers_and_flags_become_the_text_that_was_written() -> None:
     values = {"args": ["--limit", 10_000_000, 0.5], "podAnnotations": {"scrape": True, "port": 8088, "a": 'b: "c"'}}
     pod = render(**values)["StatefulSet"]["spec"]["template"]

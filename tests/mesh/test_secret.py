@@ -75,8 +75,32 @@ async def test_another_name_is_another_mesh(tmp_path: Path) -> None:
         await Node("ann", mesh="office", secret="x", data=tmp_path / "ann", discovery=False).start()
     assert (told.value.data, told.value.owner, told.value.mesh) == (str(tmp_path / "ann"), "default", "office")
     assert isinstance(told.value, MeshError)
-    async with members(tmp_path, "ann", secret="y") as (ann,):
+    async with members(tmp_path, "ann", secret="y", merge=True) as (ann,):
         assert ann.space().value == {"n": 1}
+
+
+async def test_another_secret_is_refused_until_one_start_with_merge(tmp_path: Path) -> None:
+    for how in ({}, {"secret": "home"}, {}, {"secret": "home"}):
+        async with members(tmp_path, "ann", **how) as (ann,):
+            ann.counter("n").increment()
+    for _ in range(2):
+        with pytest.raises(DataOfAnotherMesh, match=r"another secret; nothing was changed.* merge=True"):
+            async with members(tmp_path, "ann", secret="club"):
+                pass
+    for how in ({"secret": "home"}, {"secret": "club", "merge": True}, {"secret": "club"}):
+        async with members(tmp_path, "ann", **how) as (ann,):
+            assert ann.space().value == {"n": 4}
+
+
+async def test_a_client_that_runs_the_node_changes_the_secret_only_with_merge(tmp_path: Path) -> None:
+    local = {"discovery": False, "listen": "127.0.0.1:0"}
+    async with Client(data=tmp_path, secret="home", node=local, timeout=60) as client:
+        await client.table("rows", Row).put("1", Row(1))
+    with pytest.raises(DataOfAnotherMesh, match="merge=True"):
+        async with Client(data=tmp_path, secret="club", node=local, timeout=60) as client:
+            await client.table("rows", Row).get("1")
+    async with Client(data=tmp_path, secret="club", node={**local, "merge": True}, timeout=60) as client:
+        assert await client.table("rows", Row).get("1") == Row(1)
 
 
 def test_messages_that_waited_are_handled_once_under_the_new_secret(world: World) -> None:
@@ -106,7 +130,7 @@ def test_messages_that_waited_are_handled_once_under_the_new_secret(world: World
     world.run_for(10.0)
     a.stop()
     for each in (a, b):
-        each.restart(secret="another one")
+        each.restart(secret="another one", merge=True)
     listen()
     world.run_until(lambda world: "waits" in heard, within=30.0)
     assert world.run(a.node.request(to, "charge", 12, key="order 7")) == "charged 12"
@@ -117,7 +141,12 @@ def test_messages_that_waited_are_handled_once_under_the_new_secret(world: World
     world.run_until(converged, within=10.0)
 
 
-STARTS = {"none": {}, "first": {"secret": "the first"}, "second": {"secret": "the second"}, "open": {"open": True}}
+STARTS: dict[str, dict[str, Any]] = {
+    "none": {},
+    "first": {"secret": "the first", "merge": True},
+    "second": {"secret": "the second", "merge": True},
+    "open": {"open": True},
+}
 
 
 def mesh_after(starts: list[str]) -> str:

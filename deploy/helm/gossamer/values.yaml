@@ -24,6 +24,7 @@ waitForAgents: false
 # A Secret with the keys `secret` and `web-tokens`. Without it, `helm install` creates one, and upgrades keep it.
 # Set it if you apply the output of `helm template`, as Argo CD does: that has a new secret each time.
 existingSecret: ""
+merge: false # true for one rollout, to change the secret. Otherwise a pod whose volume has another secret does not start
 
 # A Secret with the key `invite`, from `gossamer invite NAME --replicas N`. Pods then join by it, and not by the secret.
 # N has to cover the most pods, times the processes of a crew. With the release as NAME, nodes are called as their pods.

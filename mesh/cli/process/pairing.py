@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from gossamer.mesh.cli.process.joiner import Granted, Joiner, Skipped
-from gossamer.mesh.cli.process.up_options import UpOptions, candidates, with_pairing
+from gossamer.mesh.cli.process.up_options import UpOptions, candidates, other_secret, with_pairing
 from gossamer.mesh.control.connection import is_running
 from gossamer.mesh.control.data_directories import PAIRED_MEMBERS
 from gossamer.mesh.control.errors import ControlError, Misused
@@ -97,6 +97,9 @@ class _Applicant:
         """Save the result of pairing. For an invitation, the node keeps only the proof that it has used it."""
         offer = granted.offer
         name, data = place = self._places[offer]
+        # The start would refuse this secret too, but it would have replaced the stored one by then.
+        if not (self._options.merge or offer.invited) and _has_other_secret(data, offer.mesh, granted.grant):
+            raise other_secret(data, has_used_code=True)
         try:
             make_private_folder(data)
             create_key(data / KEY_FILE, self._seed, self._env.entropy)
@@ -114,10 +117,18 @@ class _Applicant:
 def _is_unrelated(data: Path, member: bytes) -> bool:
     """Whether pairing with ``member`` would bring data into a mesh that it may not be from.
 
-    Most meshes are named "default", so only a known key shows a change of the secret. The exchange proves that key.
+    Most meshes are named "default", so only a known key shows the same mesh before the code is used. The exchange
+    proves that key.
     """
     directories = [data, *data.glob(f"{PAIRED_MEMBERS}/*/")]  # these members follow the node into its new mesh
     return any(map(has_data, directories)) and not any(member in known_keys(directory) for directory in directories)
+
+
+def _has_other_secret(data: Path, mesh: str, secret: str) -> bool:
+    stored = mesh_id(data)
+    if stored in (None, admission(mesh, secret=None, open=True).id):
+        return False
+    return stored != admission(mesh, secret=secret, open=False).id
 
 
 def _is_local(data: Path, mesh: str) -> bool:

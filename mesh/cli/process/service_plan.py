@@ -107,6 +107,8 @@ def _read_words(words: Sequence[str], environment: dict[str, str]) -> _GivenComm
         options = given_options(ctx, configuration, environment)
     except InvalidUrl as wrong:
         raise Misused(wrong.reason, wrong.remedy) from None
+    if ctx.params["merge"]:  # no configuration has it, so that the next install does not repeat it
+        options["merge"] = ["--merge"]
     node = ctx.params["data"] or ctx.params["name"]
     mesh = None if ctx.get_parameter_source("mesh") is ParameterSource.DEFAULT else ctx.params["mesh"]
     return _GivenCommand([verb] if file is None else [verb, str(file)], options, node and Path(node), mesh)

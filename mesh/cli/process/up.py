@@ -33,7 +33,7 @@ from gossamer.mesh.cli.output.values import show
 from gossamer.mesh.cli.process import advice
 from gossamer.mesh.cli.process.service import report_ready, report_stopping
 from gossamer.mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
-from gossamer.mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
+from gossamer.mesh.cli.process.up_options import UpOptions, candidates, other_secret, with_pairing, with_role
 from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.connection import is_running
 from gossamer.mesh.control.errors import ControlError, Misused
@@ -144,7 +144,7 @@ def build_node(options: UpOptions, secret: str | None, name: str, data: Path) ->
         mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
         advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
         config=options.node_config, profile=options.profile, alone=options.alone, invite=options.invite,
-        machine=role.machine, keeper=bool(role.keeper), **options.node_arguments,
+        machine=role.machine, keeper=bool(role.keeper), merge=options.merge, **options.node_arguments,
     )  # fmt: skip
     node._advises_pairing = False  # ``advice`` names the option instead of the argument
     for agent in options.agents:
@@ -174,6 +174,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         except StorageInUse:
             continue
         except DataOfAnotherMesh as failed:
+            if failed.owner == failed.mesh:
+                raise other_secret(data, has_used_code=options.pair_code is not None) from failed
             remedy = f"start it with --mesh {failed.owner or 'and its former name'}, or use another --data"
             raise ControlError(f"data directory {data} belongs to another mesh, not {options.mesh}", remedy) from failed
         except NotAdmitted as failed:

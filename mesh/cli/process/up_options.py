@@ -16,6 +16,7 @@ from gossamer.mesh.cli.config.settings import DEFAULTS, Settings
 from gossamer.mesh.cli.process.plugin import Plugin
 from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.control.machine_node import machine_node, paired_directories
 from gossamer.mesh.control.paired_mesh import PairedMesh, find_machine_node, mesh_of, name_of, paired_mesh
 from gossamer.mesh.control.remembered import Remembered, first_host_name, recall
@@ -86,6 +87,16 @@ class UpOptions:
         return replace(self, node_arguments={**self.node_arguments, **arguments})
 
 
+def other_secret(data: Path, *, has_used_code: bool = False) -> ControlError:
+    """Return the error for a start that would change the secret of ``data``, without ``--merge``."""
+    step = "get a new code, and add --merge" if has_used_code else "add --merge once"
+    return ControlError(
+        f"data directory {data} belongs to a mesh with another secret; nothing was changed",
+        "to start empty, give a new NAME or another --data. "
+        f"To change its secret, and share all its data with the nodes that have the new one, {step}",
+    )
+
+
 def as_paired_member(options: UpOptions) -> UpOptions:
     """``options`` for a further member in the mesh of the machine's node. Raises ``Misused``."""
     paired = paired_mesh(options.mesh if options.is_mesh_given else None)
@@ -104,6 +115,7 @@ def as_paired_member(options: UpOptions) -> UpOptions:
         machine=options.machine or paired.machine,
         beside=paired.member_name("paired"),
         keeper=False,
+        merge=True,  # its directory is of the mesh of the machine's node, and follows a change of that node's secret
         alone=False,
     )
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from gossamer.mesh.base.errors import DataOfAnotherMesh
 from gossamer.transport.frame import SignedFrame
-from gossamer.transport.identity import Mesh
+from gossamer.transport.identity import Mesh, Suite
 from gossamer.transport.mesh_keys import admission
 
 
@@ -20,3 +20,14 @@ def check_tags(frames: Iterable[SignedFrame], mesh: Mesh, data: str) -> None:
     if tags:
         default = admission("default", secret=None, open=True)
         raise DataOfAnotherMesh(data, default.name if default.tag in tags else "", mesh.name)
+
+
+def has_other_secret(frames: Iterable[SignedFrame], mesh: Mesh, ids: Sequence[bytes], suite: Suite) -> bool:
+    """Whether there are ``frames`` with the name of ``mesh``, and none of them is signed under one of ``ids``."""
+    has_frames = False
+    for frame in frames:
+        if frame.mesh_tag == mesh.tag:
+            if any(frame.is_signed_under(mesh_id, suite) for mesh_id in ids):
+                return False
+            has_frames = True
+    return has_frames

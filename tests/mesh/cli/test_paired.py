@@ -143,7 +143,7 @@ def test_data_reaches_another_mesh_only_with_merge(laptop: Home) -> None:
 def test_pairing_beside_a_running_node_names_the_old_secret(laptop: Home) -> None:
     with founded("office") as office, joined(laptop, office):
         pass
-    with founded("office", secret="the secret after the theft") as office:
+    with founded("office", "--merge", secret="the secret after the theft") as office:
         with up(laptop, *LOCAL), joined(laptop, office) as (node, second):
             assert "keeps the old secret" in warnings_of(node)
         with up(laptop, *LOCAL) as (_, rebooted):

@@ -111,7 +111,7 @@ def test_a_service_follows_a_change_of_the_secret(manager: Manager) -> None:
         install(manager)
     gossamer(manager.env, "leave")
     Path("new.secret").write_text("the secret after the theft")
-    with up(manager.env, "--secret-file", "new.secret", *LOCAL):
+    with up(manager.env, "--secret-file", "new.secret", "--merge", *LOCAL):
         pass
     manager.reboot()
     assert admits(status(manager), "the secret after the theft")

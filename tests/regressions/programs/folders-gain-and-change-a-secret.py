@@ -9,8 +9,11 @@ import sys
 from gossamer import Node
 
 
-async def meet(secret):
-    async with Node("a", data="a", secret=secret) as a, Node("b", data="b", secret=secret) as b:
+async def meet(secret, merge=False):
+    async with (
+        Node("a", data="a", secret=secret, merge=merge) as a,
+        Node("b", data="b", secret=secret, merge=merge) as b,
+    ):
         a.counter("meetings").increment()
         for _ in range(80):
             if b.counter("meetings").value == a.counter("meetings").value:
@@ -25,6 +28,6 @@ async def report():
 
 
 first, second = "correct horse battery staple", "another rather long passphrase"
-seen = [asyncio.run(step) for step in (meet(None), meet(None), meet(first), meet(second), report(), meet(second))]
+seen = [asyncio.run(step) for step in (meet(None), meet(None), meet(first), meet(second, True), report(), meet(second))]
 print(seen)
 sys.exit(seen != [1, 2, 3, 4, 4, 5])

@@ -1,4 +1,4 @@
-"""A node with data takes a new secret from a former member, and stays the same member."""
+"""A node with data takes a new secret from a former member only with --merge, and stays the same member."""
 
 import atexit
 import json
@@ -21,9 +21,9 @@ def up(machine, *words):
     return json.loads(line)["id"] if line else None
 
 
-def found(machine, secret):
+def found(machine, secret, *words):
     Path(f"{machine}.secret").write_text(secret)
-    assert up(machine, machine, "--secret-file", f"{machine}.secret")
+    assert up(machine, machine, "--secret-file", f"{machine}.secret", *words)
 
 
 def code_of(machine):
@@ -39,8 +39,9 @@ laptop = up("laptop", *code_of("office"))
 run("laptop", "put", "salaries", "confidential", "--confirm", "one", "--timeout", "90")
 run("office", "leave")
 run("laptop", "leave")
-found("office", "the secret after the theft")
-assert up("laptop", *code_of("office")) == laptop
+found("office", "the secret after the theft", "--merge")
+assert up("laptop", *code_of("office")) is None
+assert up("laptop", "--merge", *code_of("office")) == laptop
 run("laptop", "leave")
 assert up("laptop") == laptop
 run("laptop", "get", "salaries")

@@ -21,9 +21,9 @@ def up(machine, *words):
     return json.loads(line)["id"] if line else None
 
 
-def found(machine, secret):
+def found(machine, secret, *words):
     Path(f"{machine}.secret").write_text(secret)
-    assert up(machine, machine, "--secret-file", f"{machine}.secret")
+    assert up(machine, machine, "--secret-file", f"{machine}.secret", *words)
 
 
 def code_of(machine):
@@ -38,7 +38,7 @@ found("office", "the secret of the office")
 laptop = up("laptop", *code_of("office"))
 run("laptop", "put", "salaries", "confidential", "--confirm", "one", "--timeout", "90")
 run("office", "leave")
-found("office", "the secret after the theft")
+found("office", "the secret after the theft", "--merge")
 latest = up("laptop", "zz-latest", *code_of("office"))
 run("laptop", "leave", "--data", "zz-latest")
 run("laptop", "leave")

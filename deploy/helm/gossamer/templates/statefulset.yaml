@@ -84,6 +84,9 @@ spec:
             {{- if .Values.invitationSecret }}
             - --invite=/run/secrets/invitation/invite
             {{- end }}
+            {{- if .Values.merge }}
+            - --merge
+            {{- end }}
             {{- range .Values.args }}
             - {{ include "gossamer.text" . }}
             {{- end }}

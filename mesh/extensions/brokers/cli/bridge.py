@@ -45,7 +45,7 @@ def main(
     source: str, target: str, rejected: str | None, data: Path | None, *, name: str | None, mesh: str | None,
     secret_file: Path | None, is_open: bool, join: tuple[str, ...], no_discovery: bool, grace: float, as_json: bool,
     listen: str | None, advertise: str | None, invite: str | None, consensus: str | None,
-    settings: Settings = DEFAULTS, **web: Any,
+    merge: bool = False, settings: Settings = DEFAULTS, **web: Any,
 ) -> None:  # fmt: skip
     """Run the route until a signal arrives. Raises ``ControlError``."""
     if secret_file is not None and is_open:
@@ -60,6 +60,7 @@ def main(
         name=name, mesh=mesh or "default", secret_file=secret_file, open=is_open, join=join, discovery=not no_discovery,
         data=data.absolute() if data and join else None, json=as_json, chaos=False, grace_s=grace,
         listen=listen, advertise=advertise, invite=invite, settings=settings, node_arguments={"consensus": consensus},
+        merge=merge,
     )  # fmt: skip
     page = WebOptions.read(web)
     if not join:

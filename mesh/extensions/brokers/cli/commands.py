@@ -16,7 +16,7 @@ from gossamer.mesh.extensions.observe.cli.web import WebPlugin
 
 AS_IN_UP = (
     "secret_file", "is_open", "listen", "advertise", "join", "no_discovery", "grace", "log_level", "log_format",
-    "as_json", "invite", "consensus",
+    "as_json", "invite", "consensus", "merge",
 )  # fmt: skip
 
 

@@ -21,6 +21,7 @@ from gossamer.mesh.extensions.gateway.cli.plugin import GatewayPlugin
     "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",
     help="File with the secret of the mesh, if it is not where the running node found it.",
 )  # fmt: skip
+@click.option("--merge", is_flag=True, help="Change the gateway's secret, after that of its node has changed.")
 @invite_option
 @options_of([ConsensusPlugin])
 @log_format_option

@@ -36,6 +36,7 @@ def main(
     *,
     as_json: bool,
     invite: str | None = None,
+    merge: bool = False,
     consensus: str | None = None,
     settings: Settings = DEFAULTS,
     **gateways: Any,
@@ -50,7 +51,7 @@ def main(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
         secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
-        invite=invite, settings=settings, grace_s=settings["node"].grace_s,
+        invite=invite, settings=settings, grace_s=settings["node"].grace_s, merge=merge,
     )  # fmt: skip
     options = options.with_arguments(consensus=consensus or invitation.get("consensus"))
     options = options.with_plugins([GatewayPlugin], gateways)

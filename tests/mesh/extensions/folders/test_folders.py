@@ -224,7 +224,7 @@ def test_a_folder_survives_a_restart_of_all_with_a_new_secret(mesh, source, targ
     for host in mesh.nodes:
         host.crash()
     for host in mesh.nodes:
-        host.restart(secret="another secret")
+        host.restart(secret="another secret", merge=True)
     (new,) = mesh.spawn(1, secret="another secret")
     mesh.run_for(5)
     pull(mesh, new, target)
