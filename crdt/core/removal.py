@@ -31,13 +31,13 @@ def latest(stores: Iterable[Store]) -> list[Dot]:
     return list(found.values())
 
 
-def _rows(store: Store, path: tuple[Step, ...]) -> Iterator[tuple[tuple[Step, ...], Store, Rows]]:
+def counters_in(store: Store, path: tuple[Step, ...]) -> Iterator[tuple[tuple[Step, ...], Store, Rows]]:
     """Yield each counter in or below ``store``, which is at ``path``, with its path and its rows."""
     rows = store.rows()
     if rows:
         yield path, store, rows
     for step, child in store.inside():
-        yield from _rows(child, (*path, step))
+        yield from counters_in(child, (*path, step))
 
 
 def write_totals(removed: Iterable[tuple[tuple[Step, ...], Store]], doc: Owner) -> TotalsPlain:
@@ -45,7 +45,7 @@ def write_totals(removed: Iterable[tuple[tuple[Step, ...], Store]], doc: Owner) 
     totals: TotalsPlain = []
     names = doc.actors.names
     for path, top in removed:
-        for place, store, rows in _rows(top, path):
+        for place, store, rows in counters_in(top, path):
             plain = [
                 [doc.refer(names[index]), *store.write_row(row, lambda actor: doc.refer(names[actor]))]
                 for index, row in rows.items()

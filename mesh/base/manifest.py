@@ -69,5 +69,8 @@ class Manifest(NamedTuple):
     # Requests that carry the calls of a program. They count against its limits, so that they cannot starve the mesh.
     program_requests: tuple[str, ...] = ()
 
+    # Spaces whose writes hold only in the log in which they were made. They are rejected with it, and never repeated.
+    unrepeatable_spaces: tuple[str, ...] = ()
+
     # What a restored data directory must not keep: a table, its first key, and the key after its last.
     dropped_at_restore: tuple[tuple[str, bytes, bytes], ...] = ()

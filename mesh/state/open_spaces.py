@@ -313,6 +313,10 @@ class OpenSpaces:
         async def ask_members() -> None:
             for log in logs:  # usually one; there are more after a restored backup or a failed commit
                 await self._confirmations.confirm(log, level, deadline, disks)
+            # A member that reports a disputed log that far may have the other history.
+            disputed = replica.state.backup.disputed
+            if logs and disputed and not await self._holders.until(lambda: not disputed, deadline):
+                raise self._confirmations.failure_alone(replica.title, level, is_syncing=True)
 
         was_new = joining.awaits("writes")
         if (level == "all" or not network.table.others) and joining.awaits("member record"):

@@ -30,7 +30,7 @@ def lost_disk(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(10))
 def restored_backup(world: World) -> None:
-    """A disk is restored from a backup. No write counts twice, and those after the node has caught up stay."""
+    """A disk is restored from a backup. Every write counts once."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
     for _ in range(5):
@@ -50,15 +50,13 @@ def restored_backup(world: World) -> None:
     a.node.counter("n").increment(1000)
     world.run_until(converged)
     values = {node.node.counter("n").value for node in (a, b, c)}
-    # If the 100 got a sequence number that was already in use, it is rolled back, or rejected if it was on disk. It
-    # counts only if it went into a new log.
-    assert values in ({1110}, {1010}), f"counted {values}"
+    assert values == {1110}, f"counted {values}"
 
 
 @scenario(nodes=4, seeds=range(10))
 def apart_backup(world: World) -> None:
-    """A node is restored from a backup, and writes while it is cut off. The others' history wins, its writes are
-    returned as rejected, and no node records a fork."""
+    """A node is restored from a backup, and writes while it is cut off. The writes of both histories count once,
+    and no node records a fork."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, *others = world.nodes
     rng = world.seed.stream("story")
@@ -88,12 +86,9 @@ def apart_backup(world: World) -> None:
         world.run_for(0.1)
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(converged, within=20.0)
-    lost = sum(write.fields["amount"] for write in a.node.space("main").rejected_writes())
-    value = a.node.counter("n").value
     assert not any(node.inside.spaces._replicas["main"].state.forks.starts for node in world.nodes)
-    rolled_back = total + 100 * apart + (400_000 if busy else 0) - value - lost
-    assert lost >= 100 * apart, f"reported as lost: {lost}"
-    assert rolled_back >= 0 and rolled_back % 10_000 == 0, f"{value} present, {lost} reported as lost"
+    assert a.node.counter("n").value == total + 100 * apart + (400_000 if busy else 0)
+    assert not a.node.space("main").rejected_writes()
 
 
 @scenario(nodes=3, seeds=range(10))
@@ -152,4 +147,4 @@ def lying_disk(world: World) -> None:
     a.node.counter("n").increment(1000)
     world.run_until(converged)
     values = {node.node.counter("n").value for node in world.nodes}
-    assert values in ({1111}, {1011}), f"counted {values}"  # as after a restored backup
+    assert values == {1111}, f"counted {values}"  # as after a restored backup

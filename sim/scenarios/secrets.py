@@ -130,8 +130,8 @@ def change_all_secrets(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(200))
 def backup_before_a_new_secret(world: World) -> None:
-    """A node is restored from a backup and writes while it is cut off. Then the secret changes. The others' history
-    wins, also for a newcomer, and its writes are returned as rejected."""
+    """A node is restored from a backup and writes while it is cut off. Then the secret changes. The writes of both
+    histories count once."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, *others = world.nodes
     rng = world.seed.stream("story")
@@ -155,12 +155,12 @@ def backup_before_a_new_secret(world: World) -> None:
     world.spawn(rng.randint(0, 1), secret="the second")
     world.run_until(everybody_sees_everybody, within=40.0)
     agree = Converged(strict=False)  # until the fork is resolved, equal clocks may stand for different histories
-    world.run_until(lambda world: agree(world) and bool(a.node.space().rejected_writes()), within=40.0)
+    world.run_until(lambda world: agree(world) and a.node.counter("n").value >= total + 100 * apart, within=40.0)
     world.run_for(2.0)  # until that is on disk
     check_values(world)
     check_vectors(world.nodes)
-    assert a.node.counter("n").value == total
-    assert sum(write.fields["amount"] == 100 for write in a.node.space().rejected_writes()) == apart
+    assert a.node.counter("n").value == total + 100 * apart
+    assert not a.node.space().rejected_writes()
 
 
 @scenario(nodes=4, seeds=range(200), config=TENDING)

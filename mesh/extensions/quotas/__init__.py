@@ -5,4 +5,5 @@ from gossamer.mesh.base.manifest import Manifest
 MANIFEST = Manifest(
     needs=("agents",),
     spaces=("mesh.quotas",),
+    unrepeatable_spaces=("mesh.quotas",),
 )

@@ -26,6 +26,7 @@
     losses  table, key                 what was lost to corruption there (``lost_data.py``)
     meta    b"probe"                   written to test whether commits succeed again
     meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)
+    meta    b"rejected", stream        empty; no ``confirm`` has reported the latest rejected writes (``undone.py``)
     meta    b"non-keeper", node        empty; that former member had ``keeper=False`` (``former_disks.py``)
     meta    b"receipt/", slot          the result of a client's latest write in that slot (``receipts.py``)
     meta    b"receipts-horizon"        the time of the latest receipt that was removed (``receipts.py``)
@@ -93,6 +94,10 @@ def ready_key(stream: str) -> bytes:
     return b"ready" + stream_key(stream)
 
 
+def unreported_key(stream: str) -> bytes:
+    return b"rejected" + stream_key(stream)
+
+
 def log_key(slot: Slot) -> bytes:
     return stream_key(slot.stream) + slot.origin
 
@@ -121,8 +126,8 @@ def stream_ranges(stream: str, *, spare: tuple[str, ...] = ()) -> list[KeyRange]
     """Return the ranges of keys that delete a stream from all tables, except those listed in ``spare``."""
     key = stream_key(stream)
     tables = OWN, FRAMES, BASE, BLOCKS, DELTAS, SPARE, FORKS, APART, UNSENT, COMPACTED, ENDS, *REJECTED
-    prefixes = {**dict.fromkeys(tables, key), HINTS: ready_key(stream)}
-    return [(table, prefix, after_prefix(prefix)) for table, prefix in prefixes.items() if table not in spare]
+    prefixes = [*((table, key) for table in tables), (HINTS, ready_key(stream)), (HINTS, unreported_key(stream))]
+    return [(table, prefix, after_prefix(prefix)) for table, prefix in prefixes if table not in spare]
 
 
 def range_up_to(slot: Slot, seq: int) -> KeyRange:

@@ -24,6 +24,7 @@ from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.members.backlogs import Backlogs
 from gossamer.mesh.state.members.quorum import Quorum
 from gossamer.mesh.state.replica.compaction.compactor import is_overdue, is_urgent
+from gossamer.mesh.state.replica.logs import backup
 from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.repair import salvage
 from gossamer.mesh.state.replica.replica import Replica
@@ -119,8 +120,11 @@ class Reports:
         return present if has_writer and is_larger_side else counted
 
     def _keeps_frames(self, replica: Replica) -> bool:
-        """Whether no frame is compacted, because another member may still fill the holes below them."""
-        return salvage.needs_frames(replica.state) and self._quorum.knows_other_disk()
+        """Whether no frame is compacted, because another member may still fill the holes below them, or have
+        another history of this node's log."""
+        state = replica.state
+        is_needed = salvage.needs_frames(state) or (backup.needs_frames(state) and not is_urgent(state))
+        return is_needed and self._quorum.knows_other_disk()
 
     def stable(self, replica: Replica) -> dict[Origin, Head]:
         """Return how far all awaited members have each log on disk, where that is above its floor.

@@ -15,6 +15,7 @@ from tests import inside
 from tests.mesh.state.harness import Peer, frames_of, pair, slot_of
 
 BOUND = 4096
+HELD_BACK = "gossamer.mesh.state.replica.logs.backup.HELD_BACK_MULTIPLE"
 LIMITS = {"fold_frames": 8, "absent_log_bytes_max": BOUND, "durable_every_s": 0.3, "gc_interval_s": 3.0}
 CONFIG = NodeConfig(state=StateConfig(**LIMITS))
 
@@ -41,7 +42,8 @@ def invite(world: World, **roles: str) -> list[SimNode]:
 
 
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
-def test_both_sides_of_a_long_cut_compact_and_every_write_counts(seed: int) -> None:
+def test_both_sides_of_a_long_cut_compact_and_every_write_counts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(HELD_BACK, 1)  # so that a restarted member has the same bound
     rng = Random(seed)
     # Large snapshots are joined in another way than small ones.
     config = NodeConfig(state=StateConfig(**LIMITS, join_inline_bytes=seed % 2 << 20))
@@ -129,7 +131,7 @@ def test_readers_keep_the_frames_that_an_absent_writer_would_not_take_as_their_s
         assert absent.node.counter("a").value == 40
 
 
-def test_a_restored_backup_that_writes_much_while_alone_gets_its_writes_back() -> None:
+def test_a_restored_backup_that_writes_much_while_alone_keeps_its_writes() -> None:
     table, original, other = pair(**LIMITS)
     frames_of(original, 1)
     backup = original.disk.copy()
@@ -148,8 +150,8 @@ def test_a_restored_backup_that_writes_much_while_alone_gets_its_writes_back() -
     restored.spaces.peer_holds(other.id, [Have("main", origin, head.seq, head.hash)])
     table.env.run_for(1.0)
     table.repair()
-    assert restored.space().value == other.space().value == {"n": 1001}
-    assert restored.told(WritesLost)
+    assert restored.space().value == other.space().value == {"n": 1061}
+    assert not restored.told(WritesLost)
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])

@@ -1,4 +1,4 @@
-"""A disk put back to an older day: what it forgot comes from others, what it wrote meanwhile is handed back."""
+"""A disk put back to an older day: what it forgot comes from others, what it wrote meanwhile is repeated."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_restored_backup_starts_a_new_log_and_fetches_what_it_forgot() -> None
     assert not again.told(LogForked) + b.told(LogForked) + again.told(StateLost)
 
 
-def test_a_backup_that_wrote_before_it_knew_takes_back_what_is_not_durable() -> None:
+def test_a_backup_that_wrote_before_it_knew_keeps_what_is_not_durable_yet() -> None:
     table, a, b = pair()
     a.space().counter("n").increment(1)
     table.env.run_for(0.1)
@@ -44,13 +44,13 @@ def test_a_backup_that_wrote_before_it_knew_takes_back_what_is_not_durable() -> 
     a.crash()
     again = Peer(table, "a", disk=backup)
     again.space().counter("n").increment(100)  # not sealed yet
-    own_log_seen(again, slot_of(again), 2)
-    assert [(lost.first, lost.last) for lost in again.told(StateLost)] == [(2, 2)]
-    assert again.space().value == {"n": 1}
+    table.link_all()
+    head = b.spaces.logs.log_of(slot_of(a)).head
+    again.spaces.peer_holds(b.id, [Have("main", slot_of(a).origin, head.seq, head.hash)])
     again.space().counter("n").increment(1000)
     table.repair()
-    assert again.space().value == b.space().value == {"n": 1011}
-    assert not again.told(LogForked) + b.told(LogForked)
+    assert again.space().value == b.space().value == {"n": 1111}
+    assert not again.told(LogForked) + b.told(LogForked) + again.told(StateLost)
 
 
 def offline_backup(written: int) -> tuple[Table, Peer, Peer]:
@@ -73,8 +73,8 @@ def offline_backup(written: int) -> tuple[Table, Peer, Peer]:
 
 
 @pytest.mark.parametrize("written", [1, 5, 8])
-def test_a_backup_that_wrote_apart_gives_way_and_hands_its_writes_back(written: int) -> None:
-    """Whether it wrote less than the others know, as much, or more: nothing forks, nobody loses anything unseen."""
+def test_a_backup_that_wrote_apart_repeats_its_writes(written: int) -> None:
+    """Whether it wrote less than the others know, as much, or more: nothing forks, and each write counts once."""
     table, again, b = offline_backup(written)
     slot = slot_of(again)
     table.link_all()
@@ -82,18 +82,13 @@ def test_a_backup_that_wrote_apart_gives_way_and_hands_its_writes_back(written: 
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, head.seq, head.hash)])  # b's vector, at link-up
     assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == [], "nothing of it leaves while it is in doubt"
     table.repair()
-    assert again.space().value == b.space().value == {"n": 11}
-    assert [each.fields for each in again.space().rejected_writes()] == [{"amount": 100}] * written
-    assert [(fact.first, fact.last) for fact in again.told(WritesLost)] == [(2, 1 + written)]
-    assert not again.told(LogForked) + b.told(LogForked)
-    again.space().counter("n").increment(100 * written)
-    table.repair()
     assert again.space().value == b.space().value == {"n": 11 + 100 * written}
+    assert not again.told(LogForked) + b.told(LogForked) + again.told(WritesLost)
+    again.space().counter("n").increment(1000)
+    table.repair()
+    assert again.space().value == b.space().value == {"n": 1011 + 100 * written}
     again.crash()
     once_more = Peer(table, "a", disk=again.disk)
-    assert len(once_more.space().rejected_writes()) == written
-    once_more.space().clear_rejected_writes()
-    table.env.run_for(0.1)
     assert once_more.space().rejected_writes() == []
     assert once_more.space().digest() == b.space().digest()
 
@@ -106,7 +101,7 @@ def test_what_was_withdrawn_is_not_served_while_it_is_still_on_disk() -> None:
     theirs = b.spaces.logs.frames_after(slot, 0, 1 << 20) or []
     for raw in theirs:
         again.receive(b.id, raw)
-    assert again.told(WritesLost)
+    assert again.told(LogRenewed)
     served = again.spaces.logs.frames_after(slot, 0, 1 << 20) or []
     assert len(served) >= 2 and served == theirs[: len(served)]
 
@@ -146,13 +141,10 @@ def test_what_was_written_while_in_doubt_rests_on_nothing_that_is_taken_back() -
     table.heal()
     again.spaces.peer_holds(b.id, holds)
     table.repair()
-    assert again.space().value == b.space().value == {"n": 11}
-    assert [each.fields["amount"] for each in again.space().rejected_writes() if each.fields["amount"] == 1000] == [
-        1000
-    ]
+    assert again.space().value == b.space().value == {"n": 1811}
     again.space().counter("n").increment(1000)
     table.repair()
-    assert again.space().value == b.space().value == {"n": 1011}
+    assert again.space().value == b.space().value == {"n": 2811}
     assert not again.told(LogForked) + b.told(LogForked)
 
 
@@ -179,12 +171,12 @@ def test_a_backup_that_wrote_apart_gives_way_to_a_snapshot_too() -> None:
     head = b.spaces.logs.log_of(slot).head
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, head.seq, head.hash)])
     table.repair()
-    assert again.space().value == b.space().value == {"n": 41}
+    assert again.space().value == b.space().value == {"n": 341}
     assert again.space().digest() == b.space().digest()
-    assert sum(each.fields["amount"] for each in again.space().rejected_writes()) == 300
+    assert not again.space().rejected_writes()
     again.space().counter("n").increment(1000)
     table.repair()
-    assert again.space().value == b.space().value == {"n": 1041}
+    assert again.space().value == b.space().value == {"n": 1341}
     assert not again.told(LogForked) + b.told(LogForked) and not again.faults + b.faults
 
 
@@ -276,7 +268,7 @@ def test_a_doubt_outlives_restarts(restarts: int, is_marked: bool) -> None:
     again.spaces.peer_holds(b.id, holds)
     assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == [], "nothing of it leaves while it is in doubt"
     table.repair()
-    assert again.space().value == b.space().value == {"n": 11}
-    assert sorted(each.fields["amount"] for each in again.space().rejected_writes()) == [100, 100, 100, 1000]
+    assert again.space().value == b.space().value == {"n": 1311}
+    assert not again.space().rejected_writes()
     assert not again.told(LogForked) + b.told(LogForked)
     assert list(again.disk.scan(records.APART, b"")) == [], "settled"

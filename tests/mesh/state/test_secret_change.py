@@ -10,10 +10,10 @@ import pytest
 from gossamer.mesh.base.errors import DataOfAnotherMesh
 from gossamer.mesh.base.messages import Have
 from gossamer.mesh.protocol.effects import Forked
-from gossamer.mesh.protocol.facts import LogForked, LogRenewed, StateLost, WritesLost
+from gossamer.mesh.protocol.facts import LogForked, LogRenewed, StateLost
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.replica.logs import secret_change
-from gossamer.mesh.state.replica.logs.secret_change import KEY, META, MeshRecord, belong
+from gossamer.mesh.state.replica.logs.secret_change import KEY, META, MeshRecord, belong, check_secret
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.transport import identity
 from gossamer.transport.frame import NO_LONGER_KNOWN, is_signed_frame, parse, parse_stub, prefixed
@@ -234,7 +234,7 @@ def test_a_proof_that_nobody_can_check_any_more_is_told_to_nobody(monkeypatch: p
 # -- disks -----------------------------------------------------------------------------------------------------------
 
 
-def test_an_older_copy_that_was_written_to_apart_gives_way() -> None:
+def test_an_older_copy_that_was_written_to_apart_keeps_both_histories() -> None:
     """Its backup was put back under the former secret, and written to alone; it meets the others under the new one."""
     table = Table()
     a, b = Peer(table, "a", mesh=MESH), Peer(table, "b", mesh=MESH)
@@ -257,9 +257,9 @@ def test_an_older_copy_that_was_written_to_apart_gives_way() -> None:
     head = inside.replicas(b.spaces)["main"].logs[own].head
     a.spaces.peer_holds(b.id, [Have("main", own, head.seq, head.hash)])  # its vector, at link-up
     agree(table, a, b)
-    assert a.space().value == {"n": 31}
-    assert a.space().rejected_writes()[-1].fields == {"amount": 100}  # of the place where they part
-    assert a.told(WritesLost) and not a.told(LogForked) + b.told(LogForked) + a.told(StateLost)
+    assert a.space().value == {"n": 131}
+    assert {"amount": 100} not in [write.fields for write in a.space().rejected_writes()]
+    assert not a.told(LogForked) + b.told(LogForked) + a.told(StateLost)
 
 
 class PowerCut(Exception):
@@ -312,6 +312,17 @@ def test_a_mistake_in_a_secret_leaves_no_trace(first: Mesh | None) -> None:
     raws = frames_of(a, 3)
     a = again(again(a, THIRD), MESH)
     assert a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) == raws
+
+
+def test_only_a_directory_with_another_secret_is_refused(first: Mesh | None) -> None:
+    """Also data that does not record its secret, whose signatures show it."""
+    table = Table()
+    a = Peer(table, "a", mesh=first)
+    frames_of(a, 3)
+    check_secret(a.disk, a.identity, MESH, "data", ())
+    check_secret(a.disk, a.identity, SECOND, "data", (MESH.id,))  # its id came from an invitation
+    with pytest.raises(DataOfAnotherMesh, match="another secret"):
+        check_secret(a.disk, a.identity, SECOND, "data", ())
 
 
 # -- another name ----------------------------------------------------------------------------------------------------

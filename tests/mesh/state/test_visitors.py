@@ -311,8 +311,8 @@ def test_a_backup_from_before_a_pruning_returns_no_confirmed_write(world: World,
             laptop.node.counter("visits").increment(amount)
             laptop.stop()
     laptop.restart()
-    world.run_until(lambda: visits(laptop) == 6 and agree(home, laptop), within=20.0)
-    assert [lost.fields["amount"] for lost in laptop.node.space("main").rejected_writes()] == offline_writes
+    world.run_until(lambda: visits(laptop) == 6 + sum(offline_writes) and agree(home, laptop), within=20.0)
+    assert not laptop.node.space("main").rejected_writes()
 
 
 def test_a_member_that_is_flagged_as_older_delays_no_pruning_and_loses_nothing(world: World) -> None:

@@ -1,8 +1,8 @@
-"""Handles a data directory that was restored from a backup, and so lacks later writes of this node.
+"""Handles a data directory that is an older copy, such as a backup or a cloned disk, and so lacks writes of this node.
 
 If the node writes before it meets a peer, its log gets two histories, although it is honest. The mesh has built on the
-original one, so that one stays. The writes since the restore are withdrawn, and returned to the program
-(``rejected_writes.py``).
+original one, so that one stays. The writes since the restore are withdrawn, and repeated in a new log
+(``repetition.py``).
 
 An own log is unchecked from the start of the node until a peer's history agrees with it. It is disputed while a peer
 reports another history that it has not proven yet.
@@ -12,12 +12,17 @@ Writes to an unchecked log may belong to a second history.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from gossamer.crdt import Change
+from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
 from gossamer.mesh.base.messages import Want
 from gossamer.mesh.protocol.effects import Head, Held
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.replica.compaction import base
 from gossamer.mesh.state.replica.logs import own_log, rejected_writes
-from gossamer.mesh.state.replica.model.actions import Actions, Feed, Pause, Rebuild, SendToPeer, Start
+from gossamer.mesh.state.replica.logs.repetition import Tail, repeat
+from gossamer.mesh.state.replica.model.actions import Actions, Feed, Pause, Rebuild, Seal, SendToPeer, Start
 from gossamer.mesh.state.replica.model.log import Log, follows
 from gossamer.mesh.state.replica.model.provenance import CompactedFrames, Provenance
 from gossamer.mesh.state.replica.model.replay import changes_of
@@ -30,12 +35,29 @@ from gossamer.transport.identity import NodeId
 ASK_AGAIN_NS = SECOND
 DISPUTE_NS = 10 * SECOND  # the time for a peer to prove another history; an honest peer needs far less
 OLDER_COPY = "this disk is an older copy, which was written to apart from the others"
-MAY_BE_HELD = "; the others have compacted this log, and may hold some of these writes: check the values first"
+HELD_BACK_MULTIPLE = 32  # of ``absent_log_bytes_max``: by default 16 MiB, which is about 300,000 small records
 
 
 def may_have_diverged(state: SpaceState) -> bool:
     """Whether a member that has not reported yet may have more of an own log than this disk."""
     return state.backup.is_unheard and any(log.unchecked for log in state.logs.values())
+
+
+def needs_frames(state: SpaceState) -> bool:
+    """Whether the logs should not be compacted yet, because own writes may have to be repeated from their frames."""
+    if state.bytes >= HELD_BACK_MULTIPLE * state.config.absent_log_bytes_max:
+        return False
+    logs = map(state.log, (state.own.slot.origin, *state.backup.apart))
+    return any(log.unchecked and log.floor.seq <= log.unchecked.shared < log.head.seq for log in logs)
+
+
+def disputed_cause(state: SpaceState, changes: Sequence[Change]) -> tuple[str, int] | None:
+    """Return a dependency of a peer's ``changes`` on a disputed log. It may mean an operation of the other history."""
+    for log in map(state.log, state.backup.disputed):
+        for change in changes:
+            if (seq := change.needs.get(log.actor, 0)) > log.floor.seq:
+                return log.actor, seq
+    return None
 
 
 def mark_unchecked(state: SpaceState, log: Log) -> None:
@@ -71,7 +93,7 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
         state.backup.disputed[log.slot.origin] = set()
         state.base.lock.outdate()  # a compaction that is under way may have the disputed frames
         yield Start(_expire_dispute(state, log))
-    if (compacted or seq <= log.saved.seq) and peer not in state.backup.disputed[log.slot.origin]:
+    if (compacted or seq <= log.head.seq) and peer not in state.backup.disputed[log.slot.origin]:
         state.backup.disputed[log.slot.origin].add(peer)
         yield from _ask(state, log, peer, min(seq - 1, log.floor.seq))
 
@@ -159,6 +181,8 @@ def before_join(state: SpaceState, snapshot: Snapshot) -> Actions:
     The peer has compacted the frames that would show where the histories diverge. So everything that may have been
     written after the restore is withdrawn.
     """
+    if state.backup.disputed:
+        yield Seal()
     for origin in list(state.backup.disputed):
         log = state.logs[origin]
         stub = snapshot.stubs.get(origin)
@@ -176,11 +200,24 @@ def _resolve_dispute(state: SpaceState, log: Log, provenance: Provenance, stub: 
     kept = max(shared, log.floor.seq)
     if shared < kept and provenance.compacted:
         yield from start_over(state, log)
-    elif kept < log.saved.seq:
-        # The writes of an earlier run may be in the backup, and the original may have sent them afterwards.
-        yield from withdraw(state, log, kept + 1, MAY_BE_HELD if kept < provenance.brought else "")
+    elif kept < log.head.seq:
+        yield from withdraw(state, log, kept + 1, _last_doubtful(state, log, kept, provenance.brought, stub))
     else:
         yield from own_log.mark_checked(state, log)
+
+
+def _last_doubtful(state: SpaceState, log: Log, kept: int, brought: int, stub: SignedFrame) -> int:
+    """Return how far the frames after ``kept`` may be a part of the history that ends with ``stub``.
+
+    The writes of an earlier run may be in the backup, and the original may have sent them afterwards. They are then
+    older than its last frame, since the timestamps of a log rise, except those of weak writes.
+    """
+    last = kept
+    for frame in map(parse, log.frames_after(state.disk, kept, min(brought, stub.last - 1))):
+        if WEAK_STAMP_MAX < stub.hlc < max(change.hlc for change in changes_of(frame, log.actor, {})):
+            break
+        last = frame.last
+    return last
 
 
 def start_over(state: SpaceState, log: Log) -> Actions:
@@ -192,36 +229,43 @@ def start_over(state: SpaceState, log: Log) -> Actions:
     yield from own_log.on_closed(state, OLDER_COPY)
 
 
-def withdraw(state: SpaceState, log: Log, seq: int, warning: str = "") -> Actions:
-    """Withdraw an own log from ``seq`` on, and keep its frames for the program. Writing continues in a new log."""
-    reason = OLDER_COPY + warning
-    shared = min(log.saved, log.head_before(state.disk, seq))
-    frames = [parse(raw) for raw in log.frames_after(state.disk, shared.seq, log.saved.seq)]
-    if log is state.own:
-        yield from own_log.take_back(state, "peers hold another history of this log", reason, to=shared)
+def withdraw(state: SpaceState, log: Log, seq: int, doubtful: int = 0) -> Actions:
+    """Withdraw an own log from ``seq`` on, and repeat those writes after ``doubtful`` in a new log."""
+    yield Seal()
+    tail = Tail.after(state, log, min(log.saved, log.head_before(state.disk, seq)), doubtful)
+    if _was_written_here(state, log):
+        tails = [tail, *_dependent_tails(state, tail)]
+        yield from repeat(state, tails, OLDER_COPY)
     else:
-        state.truncate(log, shared)
-        yield from _withdraw_dependent_writes(state, log, reason)
-    yield from rejected_writes.keep(state, log.slot, frames, reason)
-    yield from own_log.mark_checked(state, log)  # comes last, so that the log is checked again after a crash in between
-    state.early.drop(log.slot.origin, since=seq)
-    yield Rebuild()
-    yield Feed(Held(log.slot, 0, log.head, None, 0))
+        # These frames were fetched. The disk that wrote them repeats them, and to do that here too would double them.
+        tails = [tail]
+        state.truncate(log, tail.kept)
+        yield from rejected_writes.keep(state, log.slot, tail.frames, OLDER_COPY)
+        state.early.drop(log.slot.origin, since=seq)
+        yield Rebuild()
+        yield Feed(Held(log.slot, 0, log.head, None, 0))
+    for withdrawn in tails:
+        state.rejected.own_logs.add(withdrawn.log.slot.origin)
+        yield from own_log.mark_checked(state, withdrawn.log)  # last, so that it is checked again after a crash
 
 
-def _withdraw_dependent_writes(state: SpaceState, log: Log, reason: str) -> Actions:
-    """Withdraw the current log too, if it depends on what ``log`` has lost. The dispute kept it from being sent."""
-    mine = state.own
-    if not mine.head.seq:
-        return
-    frames = [parse(raw) for raw in mine.frames_after(state.disk, mine.floor.seq, mine.saved.seq)]
-    needs = [
-        change.needs.get(log.actor, 0)
-        for frame in frames
-        for change in changes_of(frame, mine.actor, state.forks.starts)
-    ]
-    if max(needs, default=log.head.seq + 1) > log.head.seq:
-        yield from own_log.take_back(state, "it rests on a history that was taken back", reason, to=mine.floor)
-        yield from rejected_writes.keep(state, mine.slot, frames, reason)
-        yield from own_log.mark_checked(state, mine)
-        yield Feed(Held(mine.slot, 0, mine.head, None, 0))
+def _was_written_here(state: SpaceState, log: Log) -> bool:
+    return log is state.own or log.unchecked is not None or log.slot.origin in state.backup.ended
+
+
+def _dependent_tails(state: SpaceState, tail: Tail) -> list[Tail]:
+    """Return the later own logs that depend on ``tail``, in their order. The dispute kept them from being sent."""
+    logs = [log for log in state.logs.values() if log is not tail.log and _was_written_here(state, log)]
+    others = [Tail.after(state, log, log.floor) for log in logs if log.head.seq > log.floor.seq]
+    found = [tail]
+    while later := [other for other in others if _depends_on(other, found)]:
+        # The first change of a log depends on all earlier ones.
+        first = min(later, key=lambda other: sum(_depends_on(other, [each]) for each in others))
+        others.remove(first)
+        found.append(first)
+    return found[1:]
+
+
+def _depends_on(tail: Tail, others: Sequence[Tail]) -> bool:
+    changes = (change for frame in tail.frames for change in changes_of(frame, tail.log.actor, {}))
+    return any(change.needs.get(other.log.actor, 0) > other.kept.seq for change in changes for other in others)

@@ -14,7 +14,12 @@ from gossamer.mesh.state.replica.model.actions import (
     Discard,
     EmitFact,
     FailWrites,
+    Pause,
     Rebuild,
+    Retry,
+    SaveOwnFrames,
+    Seal,
+    Start,
     TransactionEnd,
     Write,
 )
@@ -31,10 +36,11 @@ def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None
     """
     yield TransactionEnd("take back")
     log = state.own
-    first = log.saved.seq + 1
+    safe = max(log.saved, log.queued)
+    first = safe.seq + 1
     last = state.doc.clock.get(log.actor, 0)
     yield Discard()
-    state.truncate(log, log.saved if to is None else min(log.saved, to))
+    state.truncate(log, safe if to is None else min(safe, to))
     yield from renew(state, reason)
     if last >= first:
         yield Write([], [records.range_from(log.slot, first)])
@@ -47,15 +53,31 @@ def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None
 def on_peer_head(state: SpaceState, origin: Origin, seq: int) -> Actions:
     """Begin a new log if a peer has the current one up to ``seq``, and this disk does not."""
     # A frame is sent only after it is on disk, so this disk must be an older copy.
-    if origin == state.own.slot.origin and seq > state.own.saved.seq:
-        reason = "peers hold more of it than this disk"
+    log = state.own
+    if origin != log.slot.origin or seq <= log.saved.seq:
+        return
+    reason = "peers hold more of it than this disk"
+    if not log.unchecked:
         yield from take_back(state, "peers hold more of this log than this disk", reason)
+        return
+    # The log is about to be disputed, after which its latest writes are repeated with all others (``backup.py``).
+    yield TransactionEnd("older copy")
+    if log is state.own:
+        yield Seal()
+        yield from save_unsaved(state)
+        yield from renew(state, reason)
+
+
+def save_unsaved(state: SpaceState) -> Actions:
+    """Make sure that the frames of the current log reach the disk, even if that log ends before their commit."""
+    if state.own.unsaved:
+        yield SaveOwnFrames(state.own)
 
 
 def renew(state: SpaceState, reason: str) -> Actions:
     """Write to a new log from now on."""
     old = state.own.slot.origin
-    yield from _begin(state)
+    yield from begin(state, state.new_origin())
     state.doc.renew(state.own.actor)
     yield EmitFact(LogRenewed(old, state.own.slot.origin, reason))
 
@@ -75,19 +97,20 @@ def on_closed(state: SpaceState, reason: str) -> Actions:
     first = log.head.seq + 1
     last = state.doc.clock.get(log.actor, 0)
     yield Discard()
-    yield from _begin(state)
+    yield from begin(state, state.new_origin())
     yield Rebuild()
     yield EmitFact(LogRenewed(log.slot.origin, state.own.slot.origin, reason))
     yield FailWrites(reason, first, last)
 
 
-def _begin(state: SpaceState) -> Actions:
+def begin(state: SpaceState, origin: Origin) -> Actions:
     """Switch to a new log. If the old one is unchecked, record that, so that it is still checked after a restart."""
     log = state.own
+    state.backup.ended.add(log.slot.origin)
     if log.unchecked and log.slot.origin not in state.backup.apart:
         state.backup.apart.add(log.slot.origin)
         yield Write([(records.APART, log.key, b"")])
-    state.own = state.log(state.new_origin())
+    state.own = state.log(origin)
 
 
 def mark_checked(state: SpaceState, log: Log) -> Actions:
@@ -95,7 +118,15 @@ def mark_checked(state: SpaceState, log: Log) -> Actions:
     if log.unchecked and (deletes := log.unchecked.on_checked()):
         yield Write([], deletes)
     log.unchecked = None
-    state.backup.disputed.pop(log.slot.origin, None)
+    if state.backup.disputed.pop(log.slot.origin, None) is not None:
+        yield Start(_resume_blocked(state))
     if log.slot.origin in state.backup.apart:
         state.backup.apart.remove(log.slot.origin)
         yield Write([], [(records.APART, log.key, log.key + b"\0")])
+
+
+def _resume_blocked(state: SpaceState) -> Actions:
+    """Apply the frames that have waited for the end of a dispute. The caller may be applying another one just now."""
+    yield Pause(0)
+    yield TransactionEnd("dispute")
+    yield Retry(state.early.unblock())

@@ -1,6 +1,8 @@
 """Keeps the writes of this node that the mesh can never accept, for ``space.rejected_writes()``.
 
-Writes are rejected if they were made on a restored backup, or lie beyond a fork, a retirement or the end of a right.
+Writes are rejected if they lie beyond a fork, a retirement or the end of a right, or if they were made on a copied
+directory and cannot be repeated (``repetition.py``).
+
 Writes behind a damaged record are listed too, since they cannot be applied unless a peer has that record. The frames
 stay on disk until the program clears them.
 """
@@ -21,11 +23,13 @@ from gossamer.mesh.protocol.effects import Slot
 from gossamer.mesh.protocol.facts import WritesLost
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.disk import pieces
-from gossamer.mesh.state.replica.model.actions import Actions, EmitFact, Write
+from gossamer.mesh.state.replica.model.actions import Actions, EmitFact, FailConfirms, Write
 from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.model.replay import changes_of
 from gossamer.mesh.state.replica.model.snapshot import load
 from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.trust.statements import is_own_space
+from gossamer.transport.base import Put
 from gossamer.transport.frame import SignedFrame, parse
 
 REMEDY = "space.rejected_writes() lists them; write again what still matters, then space.clear_rejected_writes()"
@@ -42,7 +46,7 @@ class LostWrite:
     ``type`` is the type of the value, or "" for the deletion of a key. ``act`` is the name of the operation. ``fields``
     has its arguments, such as ``{"amount": 3}`` for an increment or ``{"value": "x"}`` for a write to a register.
 
-    If a restored backup has compacted its writes, one entry stands for them all. Its ``act`` is "snapshot", its
+    If a copied directory has compacted its writes, one entry stands for them all. Its ``act`` is "snapshot", its
     ``path`` is empty, and ``fields["value"]`` is the value that the whole space had on this node.
     """
 
@@ -60,14 +64,32 @@ def keep(state: SpaceState, slot: Slot, frames: Iterable[SignedFrame], reason: s
     taken = list(frames)
     if not taken:
         return
-    state.rejected.own_logs.add(slot.origin)
-    state.rejected.recent.update(frame.digest for frame in taken)
     yield Write(
-        [(records.LOST, records.frame_key(slot, frame.last), frame.raw) for frame in taken],
+        enter(state, taken),
         [(records.FRAMES, records.frame_key(slot, frame.last), records.frame_key(slot, frame.last + 1))
          for frame in taken],
     )  # fmt: skip
-    yield _loss_report(state, slot, taken, reason)
+    yield from report(state, taken, reason)
+
+
+def enter(state: SpaceState, frames: list[SignedFrame]) -> list[Put]:
+    """Count ``frames``, which are of one log, as rejected. Returns the records to commit with their removal."""
+    slot = Slot(state.name, frames[0].origin)
+    state.rejected.own_logs.add(slot.origin)
+    state.rejected.recent.update(frame.digest for frame in frames)
+    return [*((records.LOST, records.frame_key(slot, frame.last), frame.raw) for frame in frames), *_unreported(state)]
+
+
+def report(state: SpaceState, frames: list[SignedFrame], reason: str) -> Actions:
+    """Report the rejected ``frames`` of one log by an event, and to ``confirm``."""
+    yield _loss_report(state, Slot(state.name, frames[0].origin), frames, reason)
+    if _unreported(state):
+        yield FailConfirms()
+
+
+def _unreported(state: SpaceState) -> list[Put]:
+    """Return the record that makes ``confirm`` raise, also after a restart. Extensions handle the event instead."""
+    return [] if is_own_space(state.title) else [(records.HINTS, records.unreported_key(state.name), b"")]
 
 
 def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
@@ -77,10 +99,12 @@ def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
     # The document reads its blocks until it is replaced.
     of_blocks = (records.BLOCKS, records.DELTAS, records.SPARE)
     spare = (*records.REJECTED, *of_blocks, records.FORKS, records.ENDS, records.HINTS)
-    yield Write([*parts, head], records.stream_ranges(state.name, spare=spare))
+    yield Write([*parts, head, *_unreported(state)], records.stream_ranges(state.name, spare=spare))
     first = log.unchecked.shared + 1 if log.unchecked else 1
     text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"
     yield EmitFact(WritesLost(state.title, log.slot.origin, min(first, log.floor.seq), log.head.seq, text))
+    if _unreported(state):
+        yield FailConfirms()
 
 
 def on_accepted(state: SpaceState, slot: Slot, frame: SignedFrame) -> Actions:

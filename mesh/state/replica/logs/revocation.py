@@ -15,6 +15,7 @@ from gossamer.mesh.state.base import records
 from gossamer.mesh.state.base.rights import UNLIMITED, is_own_entry
 from gossamer.mesh.state.replica.compaction import base
 from gossamer.mesh.state.replica.logs import own_log, retirement
+from gossamer.mesh.state.replica.logs.repetition import Tail, repeat
 from gossamer.mesh.state.replica.model.actions import (
     Actions,
     FailConfirms,
@@ -30,11 +31,13 @@ from gossamer.mesh.state.replica.model.actions import (
 )
 from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.trust.policy import namespace_of_space
 from gossamer.transport.base import SECOND, StorageFault
 from gossamer.transport.identity import Origin
 
 STATEMENTS_WAIT_NS = 2 * SECOND  # guess: by then a peer has sent the statements that it knew when it sent a frame
 ENDED = "the right to write it has ended"
+NOW_PRIVATE = "the namespace is private, so this node writes under its grant"
 
 
 def check_write(state: SpaceState, op: Op) -> None:
@@ -50,6 +53,12 @@ def review(state: SpaceState) -> Actions:
         return
     yield TransactionEnd("review")
     yield Seal()
+    try:
+        yield from _repeat_private_writes(state)
+    except StorageFault:
+        yield Pause(SECOND)
+        yield ReviewRights()
+        return
     before = dict(state.revoked.ends)
     truncated: list[Log] = []
     is_unreadable = False
@@ -84,6 +93,24 @@ def review(state: SpaceState) -> Actions:
     if is_unreadable:
         yield Pause(SECOND)
         yield ReviewRights()
+
+
+def _repeat_private_writes(state: SpaceState) -> Actions:
+    """Repeat under its grant what this node wrote under its role, before it learned that the namespace is private.
+
+    A node that has ever lost a grant repeats nothing, since a right that is granted again revives no write.
+    """
+    rights = state.rights
+    assert rights is not None
+    if namespace_of_space(state.title) not in rights.trust.private:
+        return
+    log = state.own
+    end = _end_of(state, log)
+    if log.head.seq <= end or rights.grants_of(log.slot.origin) or not rights.writes(state.node, state.title):
+        return
+    if not any(right.cutoffs for right in rights.trust.grants_so_far(state.node)):
+        yield from repeat(state, [Tail.after(state, log, log.head_before(state.disk, end + 1))], NOW_PRIVATE)
+        yield from own_log.mark_checked(state, log)
 
 
 def on_statements(state: SpaceState) -> Actions:

@@ -16,6 +16,7 @@ from gossamer.mesh.base.messages import LinkMessage
 from gossamer.mesh.protocol.effects import Event, Slot
 from gossamer.mesh.protocol.facts import Fact
 from gossamer.mesh.protocol.reasons import DropReason
+from gossamer.mesh.state.replica.model.log import Log
 from gossamer.transport.base import KeyRange, Put
 from gossamer.transport.frame import SignedFrame
 from gossamer.transport.identity import NodeId, Origin
@@ -75,6 +76,17 @@ class Seal(NamedTuple):
     """Sign the pending local writes."""
 
 
+class SaveOwnFrames(NamedTuple):
+    """Store the unsaved frames of the own ``log`` in one commit with these changes. A failed commit is retried.
+
+    Every waiting ``flush`` then waits for this commit, and every waiting ``confirm`` begins again.
+    """
+
+    log: Log
+    puts: Sequence[Put] = ()
+    deletes: Sequence[KeyRange] = ()
+
+
 class Discard(NamedTuple):
     """Drop the local writes that wait for a signature."""
 
@@ -104,7 +116,7 @@ class Rebuild(NamedTuple):
 
 
 class FailConfirms(NamedTuple):
-    """Make ``confirm`` raise, because this node has lost its right to write and its writes were undone."""
+    """Make ``confirm`` raise, because writes of this node were rejected."""
 
 
 class FailFlushes(NamedTuple):
@@ -197,6 +209,7 @@ Action: TypeAlias = (
     | SendToPeer
     | SendToHolders
     | Seal
+    | SaveOwnFrames
     | Discard
     | FailWrites
     | EndFlushes

@@ -43,7 +43,7 @@ class Log:
     """
 
     __slots__ = (
-        "actor", "bytes", "floor", "fork", "frames", "head", "key", "saved", "slot", "stub",
+        "actor", "bytes", "floor", "fork", "frames", "head", "key", "queued", "saved", "slot", "stub",
         "tip", "unchecked", "unsaved",
     )  # fmt: skip
 
@@ -53,6 +53,7 @@ class Log:
         self.key = records.log_key(slot)  # the prefix of its keys on disk
         self.floor = floor  # compacted up to here
         self.saved = floor  # on disk up to here
+        self.queued = BOTTOM  # of an own log: a commit that is retried until it succeeds has it up to here
         self.head = floor  # applied up to here
         self.stub = stub  # the signed header of the frame that ends at the floor
         self.tip = b""  # the stub of the last applied frame, kept in case its record is damaged later
@@ -119,6 +120,7 @@ class Log:
         """Move the head back to ``head``. This changes neither the disk nor the document."""
         self.head = head
         self.saved = min(self.saved, head)
+        self.queued = min(self.queued, head)
         if head < self.floor:
             self.floor = head
             self.stub = b""

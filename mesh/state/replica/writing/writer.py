@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from gossamer.crdt import Change, LogClosed
@@ -40,12 +40,13 @@ from gossamer.mesh.state.replica.model.state import SpaceState
 from gossamer.mesh.state.replica.writing.signer import FrameBatcher
 from gossamer.mesh.state.replica.writing.undone import UndoneWrites
 from gossamer.mesh.trust.statements import is_own_space
-from gossamer.transport.base import MILLISECOND, Put, StorageFault, Timer
+from gossamer.transport.base import MILLISECOND, KeyRange, Put, StorageFault, Timer
 from gossamer.transport.frame import SignedFrame, seal
 from gossamer.transport.tasks import resolve_if_pending, settle_if_pending
 
 DELETE_S = 8.0  # guess: a flush waits this long for deletes to free a full volume
 STILL_FULL = "the disk is still full, so the delete is not stored yet. Delete more data before the node stops"
+NEVER = 1 << 62  # a sequence number that no log reaches
 BUNDLE_AFTER_NS = 100 * MILLISECOND  # guess: by then all that was written at the same time has crossed a LAN
 
 
@@ -95,7 +96,7 @@ class LogWriter:
         self._bundling: Timer | None = None
         self._unflushed_bytes = 0
         self._has_only_deletes = False  # among the writes that are not on disk yet
-        self.undone = UndoneWrites(state.title)
+        self.undone = UndoneWrites(state, services.journal)
         self.is_closed = False
         self.is_stopping = False  # the node hands the space over
         self.is_suspended = False  # the program has closed the space, which this node still holds
@@ -253,6 +254,26 @@ class LogWriter:
         may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once
         if may_be_many and self._bundling is None:
             self._bundling = services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
+
+    def save_frames(self, log: Log, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
+        """See ``SaveOwnFrames``."""
+        frames = [*log.unsaved.values()]
+        stored = [(records.FRAMES, records.key_of(log.key, frame.last), frame.raw) for frame in frames]
+        # The numbers of the waiting flushes refer to a log that ends. They stay in the queue, so that they can fail.
+        flushes = [flush for _, flush in self._flushes]
+        self._flushes = deque((NEVER, flush) for flush in flushes)
+
+        def saved() -> None:
+            for frame in frames:
+                self._on_own_saved(log, frame)
+            for flush in flushes:
+                resolve_if_pending(flush)
+            self._flushes = deque((seq, flush) for seq, flush in self._flushes if not flush.done())
+            self.end_flushes()
+
+        log.queued = log.head
+        self._services.journal.append([*stored, self._name_record(log), *puts], deletes, saved=saved)
+        self.undone.interrupt()
 
     def _store(self, puts: list[Put], saved: Callable[[], None]) -> None:
         journal = self._services.journal

@@ -25,6 +25,7 @@ from gossamer import (
     TaskFailed,
     UnknownBlob,
     UnknownTask,
+    WritesUndone,
 )
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
@@ -694,3 +695,28 @@ def test_a_node_that_is_refused_as_revoked_stops_waiting_for_private_data(team: 
     assert len(ended) == 2
     for each in opens:
         world.run_in(team.ben, wait(each))
+
+
+@pytest.mark.parametrize("is_granted", [True, False])
+def test_a_write_before_the_node_learns_of_the_privacy_survives_if_it_has_a_grant(is_granted: bool) -> None:
+    with World(0, invited=True) as world:
+        ann, ben = world.spawn(names=["ann", "ben"])
+        world.run_for(2.0)
+        with world.partition([ann], [ben]):
+            sign(world, ann, grant("ann"), Privacy(HR), *[grant("ben")] * is_granted)
+            files = ben.node.namespace(HR).space("files")
+            for _ in range(2):
+                files.counter("visits").increment()
+                files.list("notes").append("home visit")
+                world.run(files.flush())
+                world.run_for(10.0)
+        world.run_for(60.0)
+        value = ann.node.namespace(HR).space("files").value
+        if is_granted:
+            world.run(files.confirm("all"))
+            assert value == files.value == {"visits": 2, "notes": ["home visit"] * 2}
+            assert not files.rejected_writes()
+        else:
+            assert value == {}
+            with pytest.raises(WritesUndone):
+                world.run(files.confirm("all"))
