@@ -22,6 +22,7 @@ from gossamer.mesh.base.errors import DataOfAnotherMesh
 from gossamer.mesh.base.pinned_path import PinnedPath
 from gossamer.mesh.base.secret_file import given_secret
 from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.client import folder_locks
 from gossamer.mesh.control.client.background import IMPORTING, PerProcess, SharedThread
 from gossamer.mesh.control.client.errors import MeshUnreachable
@@ -51,6 +52,7 @@ class _Host:
         self.has_ended = False  # with the program
         self.edits = folder_locks.EditLock()
         self.published: Admission | None = None  # for other simulated processes, which have no socket to ask at
+        self.starting: HostedNode | None = None  # for them too, since they have no file locks
         self._turn = asyncio.Lock()  # for one start or stop at a time
         self._node: HostedNode | None = None
         self._running = AsyncExitStack()
@@ -65,18 +67,24 @@ class _Host:
                 return None
             return await self._node._admission_for_clients()
 
-    async def start(self, node: HostedNode, lock: AbstractContextManager[object]) -> bool:
+    async def start(self, node: HostedNode, directory: Path | None) -> bool:
+        """``directory`` has the file locks, and is None in the simulator."""
         async with self._turn, AsyncExitStack() as running:
             if self._node is not None:
                 return True
             if self.has_ended or not self.clients:
                 return False
             try:
-                running.enter_context(lock)
-                await running.enter_async_context(node)
+                if directory is not None:
+                    running.enter_context(folder_locks.hosting(directory))
+                self.starting = node
+                with nullcontext() if directory is None else folder_locks.starting(directory):
+                    await running.enter_async_context(node)
                 running.push_async_callback(node._finish_commands)
             except (BlockingIOError, StorageInUse):
                 return False
+            finally:
+                self.starting = None
             if SIMULATED.get() is not None:
                 self.published = await node._admission_for_clients()
             self._node = node
@@ -213,10 +221,15 @@ class SharedFolder:
             node.is_takeover = is_takeover
             node._blocking = Blocking(node, thread)  # for ``Node.running``
             thread.grace_s = max(thread.grace_s, node._config.grace_s)
-            lock = folder_locks.hosting(self._path()) if SIMULATED.get() is None else nullcontext()
-            return await host.start(node, lock)
+            return await host.start(node, self._path() if SIMULATED.get() is None else None)
 
         return await thread.call(start_node)
+
+    def is_starting(self) -> bool:
+        if SIMULATED.get() is None:
+            return data_directories.is_starting(self._path())
+        hosts = [*self._neighbours(), _HOSTS.get().host_of(self._key())]
+        return any(host.starting is not None and host.starting._storage is not None for host in hosts)
 
     def check(self, running: Admission) -> None:
         mesh = running.mesh

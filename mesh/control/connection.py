@@ -156,6 +156,10 @@ class HostClient(Client):
             try:
                 return connect()
             except absence:
+                if data_directories.is_starting(self._data):
+                    began = time.monotonic()  # a large directory may take longer than any limit
+                    time.sleep(TAKEOVER_POLL_S)
+                    continue
                 waited_s = time.monotonic() - began
                 if waited_s >= ANSWER_WAIT_S:
                     raise

@@ -14,6 +14,7 @@ from gossamer.transport.system.private_files import make_private_folder
 
 SOCKET = "control.sock"
 HOST_LOCK = "host.lock"  # held by the process that runs the node of a shared directory, also while that starts or stops
+START_LOCK = "start.lock"  # held while the node of a shared directory starts
 PAIRED_MEMBERS = "paired"  # in the directory of the machine's node: the directories of members with ``--paired``
 _LINKS_MAX = 2  # from the folder of a crew to its first node, and from there to a spare folder
 _RUNNING = ".running"  # links to data directories elsewhere, so that a command finds their nodes too
@@ -89,10 +90,19 @@ def is_shared(data: Path) -> bool:
 
 def has_host(data: Path) -> bool:
     """Whether a process is the host of this shared directory."""
+    return _is_locked(data / HOST_LOCK)
+
+
+def is_starting(data: Path) -> bool:
+    """Whether a process has this shared directory, and is starting its node."""
+    return _is_locked(data / START_LOCK)
+
+
+def _is_locked(path: Path) -> bool:
     from gossamer.transport.system import files
 
     try:
-        with (data / HOST_LOCK).open("rb") as file:
+        with path.open("rb") as file:
             files.lock(file, shared=True)
             files.unlock(file)
     except OSError as refused:

@@ -41,6 +41,9 @@ class Folder(Protocol):
     async def start(self, *, is_takeover: bool) -> bool:
         """Start the node in this process, and return True. Return False if another process has the directory."""
 
+    def is_starting(self) -> bool:
+        """Whether some process has the directory, and is starting its node."""
+
     def check(self, admission: Admission) -> None:
         """Raise unless the running node is one that this client may use."""
 
@@ -57,6 +60,7 @@ class FolderConnection(Connection):
         self._failed_at = -inf
         self._lost_at = -inf  # when the latest session ended
         self._is_starting = False
+        self._starts_seen = 0  # how often a search for the node has found a start under way
         self._free_slots: list[WriteId] = []  # each with its latest write
         super().__init__(None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory)
 
@@ -73,18 +77,22 @@ class FolderConnection(Connection):
         self._free_slots.append(id)  # not after an error, since the write may then still be running
 
     async def session(self, patience_s: float = 0.0) -> LinkSession:
-        """The timeout does not apply to a start in this process, which takes long for a large directory."""
-        is_takeover = self._is_takeover
-        try:
-            return await super().session(patience_s)
-        except MeshUnreachable:
-            if self._is_starting:
-                await self._changed.wait()
-                if self._session is not None and self._session.is_open:
-                    return self._session
-            if self._error is not None and not is_takeover:
-                raise self._error from None
-            raise
+        """The timeout does not apply to a start in any process, which takes long for a large directory."""
+        while True:
+            is_takeover = self._is_takeover
+            starts_seen = self._starts_seen
+            try:
+                return await super().session(patience_s)
+            except MeshUnreachable:
+                if self._is_starting:
+                    await self._changed.wait()
+                    if self._session is not None and self._session.is_open:
+                        return self._session
+                if self._error is not None and not is_takeover:
+                    raise self._error from None
+                # A start that has ended just before the timeout counts too: there was no time to connect.
+                if self._starts_seen == starts_seen and not self._folder.is_starting():
+                    raise
 
     @asynccontextmanager
     async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:
@@ -125,6 +133,7 @@ class FolderConnection(Connection):
         return None
 
     async def _find_or_start(self) -> Admission:
+        self._starts_seen += self._folder.is_starting()
         try:
             return await self._folder.find(self.env)
         except MeshUnreachable:

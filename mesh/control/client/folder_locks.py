@@ -5,10 +5,10 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from gossamer.mesh.control.data_directories import HOST_LOCK
+from gossamer.mesh.control.data_directories import HOST_LOCK, START_LOCK
 from gossamer.transport.base import StorageFault
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system import files
@@ -16,7 +16,24 @@ from gossamer.transport.system.private_files import make_private_folder
 
 EDIT = "edit.lock"
 NEXT_EDIT = "next-edit.lock"
+PROBE_S = 0.25  # ``data_directories.is_starting`` holds the lock for microseconds, unless its process is preempted
 POLL_S = 0.001  # the system has no wait for a file lock with a time limit
+
+
+@contextmanager
+def starting(directory: Path) -> Iterator[None]:
+    """Enclose the start of the directory's node, so that its clients wait for it beyond their timeout.
+
+    The lock of the host would not do: a host that is suspended or hangs has that too.
+    """
+    from gossamer.mesh.core.directory_copy import is_in_use
+
+    with ExitStack() as held:
+        with suppress(OSError, StorageFault):  # the start itself reports what is wrong with the directory
+            # Starts that are bound to fail must not keep each other's clients waiting.
+            if not is_in_use(directory):
+                held.enter_context(_locked(directory / START_LOCK, time.monotonic() + PROBE_S))
+        yield
 
 
 @contextmanager
