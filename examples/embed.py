@@ -6,7 +6,7 @@ from gossamer import Node
 
 
 async def main() -> None:
-    async with Node() as node:
+    async with Node(mesh="visits") as node:
         changes = node.space("main").watch("visits")
         node.counter("visits").increment()
         async for change in changes:

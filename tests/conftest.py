@@ -16,7 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from gossamer.crdt.core.blocks import BlockCache
-from gossamer.pytest_plugin import FAULTS, OUTSIDERS, REMARKS
+from gossamer.pytest_plugin import FAULTS, REMARKS
 from tests import budget, inside, tiers
 from tests.spinning import spins  # noqa: F401 - a fixture of every test
 
@@ -142,9 +142,7 @@ def pytest_runtest_makereport(item: pytest.Item):
     """Many tests cause errors and faults on purpose. So the plugin reports those only for a failure, or with -v."""
     report = yield
     if not report.failed and item.config.option.verbose < 0:
-        report.sections = [
-            (title, text) for title, text in report.sections if title not in (REMARKS, FAULTS, OUTSIDERS)
-        ]
+        report.sections = [(title, text) for title, text in report.sections if title not in (REMARKS, FAULTS)]
     return report
 
 

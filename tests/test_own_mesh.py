@@ -1,4 +1,4 @@
-"""A user's tests stay apart from the running app with ``own_mesh``, and are named in pytest's summary without it."""
+"""A user's tests stay apart from the running app, and with ``own_mesh`` from each other."""
 
 import subprocess
 import sys
@@ -55,20 +55,33 @@ def test_a_simulated_mesh_keeps_its_name(own_mesh):
         assert world.run_in(world.host("host"), use()) == "default"
 """
 
-JOINED = """
-from gossamer import Node
+PLAIN = """
+import os, subprocess, sys
+from unittest import mock
+import pytest
+from gossamer import MembersMissing, Node
 
-def test_with_discovery(tmp_path):
-    with Node("first", data=tmp_path / "1", secret=SECRET) as node, Node("second", data=tmp_path / "2", secret=SECRET):
-        node.wait_for_members(3, timeout=60)
+CHILD = "from gossamer import Node\\nwith Node(secret=SECRET, alone=False) as node: node.space().ready(60); "
 
-def test_with_an_address(tmp_path):
-    with Node(data=tmp_path, secret=SECRET, bootstrap=ADDRESSES) as node:
-        node.wait_for_members(2, timeout=60)
+def test_nodes_and_children_discover_each_other(tmp_path):
+    with mock.patch.dict(os.environ, clear=True):
+        first = Node("first", data=tmp_path / "1", secret=SECRET).__enter__()
+    with Node("second", data=tmp_path / "2", secret=SECRET) as second:
+        assert sorted(member.name for member in second.wait_for_members(2, timeout=60)) == ["first", "second"]
+        first.stop()
+        assert second.counter("n").value == 0
+        child = f"SECRET = {SECRET!r}\\n{CHILD}node.counter('n').increment(100); node.space().confirm(disks=1)"
+        subprocess.run([sys.executable, "-c", child], check=True)
+        assert second.counter("n").value == 100
 
-def test_without_discovery(tmp_path):
-    with Node(data=tmp_path, secret=SECRET, discovery=False) as node:
-        node.space().ready()
+def test_a_miss_names_the_remedy():
+    with Node(secret=SECRET) as node, pytest.raises(MembersMissing, match="pytest run .* give bootstrap="):
+        node.wait_for_members(2, timeout=0)
+
+def test_an_address_reaches_the_app():
+    with Node(secret=SECRET, bootstrap=ADDRESSES) as node:
+        node.space().ready(60, disks=1)
+        assert node.counter("n").value == 1
 """
 
 
@@ -93,18 +106,15 @@ def test_with_the_fixture_tests_meet_only_their_own_nodes(app, tmp_path):
     (manual,) = [text for _, text in blocks("docs/tutorials/quick-start.md") if text.startswith("# test_")]
     output = run_pytest(constants + APART + manual, tmp_path)
     assert "5 passed" in output
-    assert "has met" not in output
     assert node.counter("n").value == 1
     assert len(node.members()) == 1
 
 
 @pytest.mark.parametrize("options", [["-p", "no:logging"], ["-p", "xdist", "-n", "1"]], ids=["plain", "xdist"])
-def test_without_it_the_summary_names_a_test_that_has_discovered_the_app(options, app, tmp_path):
-    _, constants = app
-    output = run_pytest(constants + JOINED, tmp_path, "-W", "error::UserWarning", *options)
-    met = [line for line in output.splitlines() if " has met " in line]
-    assert met == ["test_theirs.py::test_with_discovery has met the-app"]
-    assert "own_mesh" in output
+def test_without_it_the_nodes_of_a_run_discover_only_each_other(options, app, tmp_path):
+    node, constants = app
+    assert "3 passed" in run_pytest(constants + PLAIN, tmp_path, *options)
+    assert node.counter("n").value == 1
 
 
 EARLY = """
@@ -135,7 +145,7 @@ class TestCase(unittest.TestCase):
 )
 def test_nodes_that_start_before_the_test_stay_apart_too(more, options, app, tmp_path):
     node, constants = app
-    assert "has met" not in run_pytest(constants + EARLY + more, tmp_path, *options)
+    run_pytest(constants + EARLY + more, tmp_path, *options)
     assert node.counter("n").value == 1
 
 
@@ -171,5 +181,5 @@ def test_existing_directories_meet_each_other_and_not_the_app(app, tmp_path):
     for name in ("one", "two"):
         with Node(name, data=tmp_path / name, secret=secret, bootstrap=node.addresses) as former:
             former.space().ready()
-    assert "has met" not in run_pytest(constants + COPIES, tmp_path)
+    run_pytest(constants + COPIES, tmp_path)
     assert node.counter("n").value == 1

@@ -70,6 +70,14 @@ class Conduit(Protocol):
         """Flush as much as the socket accepts, and close. ``on_close`` is still called once."""
 
 
+@runtime_checkable
+class HasUser(Protocol):
+    """A ``Conduit`` whose other end may be a process of another user of this machine."""
+
+    def other_user(self) -> int | None:
+        """Return the id of that user, or None if the other end belongs to this user or to another machine."""
+
+
 class Link(Protocol):
     """An authenticated connection to ``peer``. It may close at any moment, and frames in flight are then lost.
 

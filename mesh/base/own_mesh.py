@@ -1,6 +1,8 @@
-"""The name of the mesh that the pytest fixture ``own_mesh`` gives to the new nodes and clients of a test."""
+"""Keeps the real nodes of tests apart: a discovery tag for each run of pytest, and the fixture ``own_mesh``."""
 
+import hashlib
 import os
+import sys
 from dataclasses import replace
 
 from gossamer.mesh.base.simulated_process import SIMULATED
@@ -8,6 +10,24 @@ from gossamer.transport.identity import Mesh
 
 VARIABLE = "_GOSSAMER_OWN_MESH"  # in the environment, so that the test's child processes inherit it
 PREFIX = "made-by-a-test-"
+RUN_VARIABLE = "_GOSSAMER_TEST_RUN"  # the pytest plugin sets it to a random id
+
+
+def pytest_run(env: object) -> str | None:
+    """Return the id of the pytest run that this process belongs to, if any. A simulated node gets None."""
+    if env is not None or SIMULATED.get() is not None:
+        return None
+    plugin = sys.modules.get("gossamer.pytest_plugin")
+    return os.environ.get(RUN_VARIABLE) or getattr(plugin, "current_run", None)
+
+
+def discovery_tag(mesh: Mesh, env: object) -> bytes:
+    """Return the tag that a node announces and looks for. The nodes of a pytest run discover only each other.
+
+    The handshake and the data directory do not depend on it, so a test can still reach an address that it names.
+    """
+    run = pytest_run(env)
+    return mesh.tag if run is None else hashlib.blake2b(mesh.tag + run.encode(), digest_size=len(mesh.tag)).digest()
 
 
 def own_mesh(env: object = None) -> str | None:

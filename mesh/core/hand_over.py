@@ -15,15 +15,10 @@ from typing import Any, NamedTuple, Protocol
 
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.core.extension import Context, Extension
-from gossamer.mesh.core.runtime import Runtime
-from gossamer.mesh.state.replica.logs.secret_change import META
-from gossamer.transport.base import Storage
 
 # The hand-over gives up only after this many rounds without progress. One lost request can make a single round last
 # longer than ``patience_s``.
 IDLE_ROUNDS_MIN = 3
-SHORT_RUNS = b"short runs"  # in ``META``: how often the node has stopped during its search, with undelivered writes
-SHORT_RUNS_WARNED = 3  # a test's directory has fewer runs, and so gets no warning
 
 node_logger = logging.getLogger("gossamer.node")
 
@@ -76,24 +71,6 @@ def report(left_behind: list[str]) -> None:
     """Log the one warning of a node that has stopped."""
     if left_behind:
         log.warning("this node stops, and %s", ". Also, ".join(left_behind))
-
-
-def count_short_run(runtime: Runtime, storage: Storage, data: str) -> None:
-    """Count a stop that does not wait for the search, and warn once if a script with a disk keeps doing that.
-
-    Waiting instead would slow every lone script, and deliver the data of short tests to the running app.
-    """
-    runs = int.from_bytes(storage.get(META, SHORT_RUNS) or b"") + 1
-    if runs > SHORT_RUNS_WARNED or not runtime.spaces.holders.written():
-        return
-    runtime.spaces.keep([(META, SHORT_RUNS, runs.to_bytes())])
-    if runs == SHORT_RUNS_WARNED:
-        node_logger.warning(
-            "this node has stopped %d times before it could find a member, so its writes may be only in %s. To deliver "
-            "them, wait for node.space().ready() before it stops. If it has no mesh, pass discovery=False",
-            runs,
-            data,
-        )
 
 
 def fate(context: Context) -> str:

@@ -41,15 +41,12 @@ class HoldersExtension(Extension):
     @property
     def has_data(self) -> bool:
         """Whether members should get data of this node, including ordinary spaces and messages."""
-        context = self.context
         runtime = self._runtime
         holders = runtime.spaces.holders
-        # Writes that are on its disk do not delay a node that knows of no mesh.
-        written = holders.written() if context.joins or context.members.voters() else holders.only_here()
         unsigned_bytes, _ = runtime.topics.publish_fill()
         outbox_bytes, _ = runtime.delivery.outbox.fill()
         has_sent = runtime.topics.published or unsigned_bytes or outbox_bytes
-        return bool(holders.holdings or written or has_sent)
+        return bool(holders.holdings or holders.written() or has_sent)
 
     def _unsent(self) -> list[str]:
         """The spaces with writes that end with this node, since it is meant for a mesh and has met no member."""

@@ -48,11 +48,14 @@ class Search:
     """Decides when a starting node has found its mesh, or gives up.
 
     ``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of other
-    nodes, a way to find them, or ``alone=False``. ``round_left_s``: see ``Surroundings``.
+    nodes, a way to find them, or ``alone=False``. ``has_discovery`` and ``round_left_s``: see ``Surroundings``.
     """
 
-    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, round_left_s: Callable[[], float]) -> None:
+    def __init__(
+        self, runtime: Runtime, *, discovers: bool, joins: bool, has_discovery: bool, round_left_s: Callable[[], float]
+    ) -> None:
         self._runtime = runtime
+        self.has_discovery = has_discovery
         self.round_left_s = round_left_s
         # Whether discovery has found a node that a firewall blocks. The dialer forgets that after a minute.
         self._has_found_blocked = False

@@ -33,9 +33,14 @@ def has_data(directory: Path) -> bool:
 def known_keys(directory: Path) -> set[bytes]:
     """The keys of the present and former members that the directory lists."""
     with suppress(sqlite3.Error), _rows_of(directory) as rows:
-        tables = (KNOWN, records.COUNTED, records.FORMER, records.ABSENT)
-        return {key for table in tables for key, _ in rows.scan(table, b"") if len(key) == KEY_BYTES}
+        return member_keys(rows)
     return set()
+
+
+def member_keys(rows: Records) -> set[bytes]:
+    """Like ``known_keys``, for a database that is open."""
+    tables = (KNOWN, records.COUNTED, records.FORMER, records.ABSENT)
+    return {key for table in tables for key, _ in rows.scan(table, b"") if len(key) == KEY_BYTES}
 
 
 def known_addresses(directory: Path) -> list[str]:

@@ -51,7 +51,10 @@ Awaited = Literal[
     # The directory, and the announced writes of one stream. This ends ``CATCH_UP_S`` after the node has met its mesh,
     # and at once if it is no longer ``searching`` and reaches no member. Needed to report that a value does not exist.
     "writes",
-    # Those writes, and what members that start together with this node are about to write. Needed to report that no
+    # Those writes, for a node that has most of them on its disk. After ``DISCOVERY_S`` this waits only for a neighbour
+    # that has answered, so that a site whose hub is silent can read its own data.
+    "latest writes",
+    # The "writes", and what members that start together with this node are about to write. Needed to report that no
     # member has some agent or route.
     "announcements",
     #
@@ -90,6 +93,7 @@ class Surroundings(Protocol):
 
     began_at: float  # when the search began, by ``clock``
     met_at: float | None  # when the node met its mesh
+    has_discovery: bool  # it may still learn of addresses
 
     def clock(self) -> float:
         """Return monotonic seconds."""
@@ -148,8 +152,8 @@ class Joining:
 
     # -- whether to wait ---------------------------------------------------------------------------------------------
 
-    def awaits(self, what: Awaited, stream: str = "") -> bool:
-        """Whether ``what`` may still arrive. ``stream`` matters for "writes" and "announcements"."""
+    def awaits(self, what: Awaited, stream: str | None = "") -> bool:
+        """Whether ``what`` may still arrive. ``stream`` matters for writes and announcements; None stands for all."""
         node = self._node
         if node is None:
             # Before the search, all of the join is still to come. The other three need an observation to hold.
@@ -161,6 +165,8 @@ class Joining:
                 return self._awaits_directory(node)
             case "writes":
                 return self._awaits_writes(node, stream)
+            case "latest writes":
+                return self._awaits_writes(node, stream) and self._may_get_writes_soon(node, stream)
             case "announcements":
                 is_early = self.awaits("first member") or node.has_met_within(TOGETHER_S)
                 return is_early or self._awaits_writes(node, stream)
@@ -204,13 +210,21 @@ class Joining:
         # A node that is alone stops waiting, and waits again when a member appears.
         return not self.may_be_alone or node.reaches_member() or node.is_linked()
 
-    def _awaits_writes(self, node: Surroundings, stream: str) -> bool:
+    def _awaits_writes(self, node: Surroundings, stream: str | None) -> bool:
         if self._is_searching(node):
             return True
         if not (node.has_met_within(CATCH_UP_S) and node.reaches_member()):
             return False
         may_lack_members = node.has_met_within(SETTLE_S + SETTLE_RTTS * node.rtt_s())
         return may_lack_members or not self._has_fetched(node, stream)
+
+    def _may_get_writes_soon(self, node: Surroundings, stream: str | None) -> bool:
+        is_early = node.clock() < node.began_at + DISCOVERY_S
+        if not node.is_linked():
+            return is_early and (node.has_discovery or node.is_dialing())
+        if is_early:
+            return True
+        return not node.has_compared() or any(stream in (None, slot.stream) for slot in node.announced())
 
     def _is_searching(self, node: Surroundings) -> bool:
         """Whether the node awaits a "first member" and has a reason to expect one.

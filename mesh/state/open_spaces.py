@@ -18,12 +18,13 @@ from gossamer.mesh.base.errors import (
     TooManySpaces,
     read_only_clone,
 )
+from gossamer.mesh.base.first_use import BEHIND
 from gossamer.mesh.base.messages import REPLICAS_MAX
 from gossamer.mesh.protocol.effects import TRANSIENT
 from gossamer.mesh.protocol.generations import read_stream
-from gossamer.mesh.protocol.joining import RECORD_S, UNREACHED
+from gossamer.mesh.protocol.joining import RECORD_S, UNREACHED, Awaited
 from gossamer.mesh.state.base.services import Services
-from gossamer.mesh.state.base.unfinished_fetches import store_ready, was_ready
+from gossamer.mesh.state.base.unfinished_fetches import store_ready, was_any_ready, was_ready
 from gossamer.mesh.state.holders.directory import may_be_partial
 from gossamer.mesh.state.holders.holders import STAY_NS, Holders
 from gossamer.mesh.state.members.confirm import Confirmations
@@ -33,7 +34,7 @@ from gossamer.mesh.state.members.decisions import Decisions
 from gossamer.mesh.state.members.quorum import LEVELS, Quorum
 from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.replica import Replica
-from gossamer.mesh.state.space import Space
+from gossamer.mesh.state.space import READY_S, Space
 from gossamer.transport.base import SECOND, StorageFault
 from gossamer.transport.frame import STREAM_BYTES_MAX
 
@@ -83,6 +84,7 @@ class OpenSpaces:
         self._spaces: dict[str, Space] = {}
         self._has_logged_early_export = False
         self._has_logged_offline = False
+        self.has_caught_up = False  # ``catch_up_all`` has returned
         self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
         self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
         self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
@@ -118,8 +120,16 @@ class OpenSpaces:
                 holding.is_open = True
             if replicas is not None:
                 self._asked[name] = max(replicas, self._asked.get(name, 1))
-            space = self._spaces.setdefault(name, Space(replica, self))
+            if space is None:
+                space = self._spaces[name] = Space(replica, self)
+                if may_be_partial(stream):  # extensions do their own waiting for the mesh's spaces
+                    BEHIND[id(space._doc)] = space
         return space
+
+    def is_behind(self, name: str) -> bool:
+        """Whether a blocking call to this space would first catch up. Any thread may ask."""
+        space = self._spaces.get(name)
+        return space is None or id(space._doc) in BEHIND
 
     def _end_denied_watches(self) -> None:
         """End the watches of the spaces that this node may not read any more."""
@@ -207,7 +217,63 @@ class OpenSpaces:
         await self._holders.ready(space._replica, deadline)
         self._mark_ready(space._replica)
         self._warn_if_empty(space._replica)
-        if network.joining.state == "unreached" and not self._has_logged_offline:
+        if network.joining.state == "unreached":
+            self._warn_of_local_data(space)
+
+    async def catch_up(self, space: Space, *, is_for_client: bool) -> None:
+        """Wait before the first use of ``space``, so that the caller does not take a missing value for an absent one.
+
+        Unlike ``ready``, this lets a node that reaches no member go on with its own data soon. But a client knows
+        nothing of its member's state, so it gets that only from a directory that has been ready, and may be alone.
+        """
+        joining = self._services.network.joining
+        awaited = self._awaited_at_first_use()
+        works_offline = awaited == "latest writes" and joining.may_be_alone
+        if is_for_client and (not works_offline or space._replica.name in self._holdings):
+            await self.ready(space, READY_S)
+            return
+
+        def is_over() -> bool:
+            self._decisions.apply_new()
+            return self._is_closed(space) or not joining.awaits(awaited, space._replica.name)
+
+        deadline = self._deadline(READY_S)
+        self._awaited.append(space)
+        try:
+            await self._holders.until(is_over, self._deadline(None))
+        finally:
+            self._awaited.remove(space)
+        if self._is_closed(space):
+            return  # the call itself reports that
+        replica = space._replica
+        is_first_fetch = replica.name in self._holdings or not was_ready(self._services.storage, replica.name)
+        has_member = joining.state in ("syncing", "joined")
+        if (is_first_fetch and has_member) or self.has_only_part(replica) or self.awaits_repair(replica):
+            await self.ready(space, max(0, deadline - self._services.env.mono()) / SECOND)
+        elif joining.may_be_alone:
+            self._mark_ready(replica)
+            if joining.misses_mesh():
+                self._warn_of_local_data(space)
+
+    async def catch_up_all(self) -> None:
+        """Wait before a first call that may use any space. This opens none, and ends after ``CATCH_UP_S`` of a join."""
+        joining = self._services.network.joining
+        awaited = self._awaited_at_first_use()
+
+        def is_over() -> bool:
+            return self._services.journal.is_closed or not joining.awaits(awaited, None)
+
+        await self._holders.until(is_over, self._deadline(None))
+        self.has_caught_up = True
+
+    def _awaited_at_first_use(self) -> Awaited:
+        return "latest writes" if self._services.has_disk and was_any_ready(self._services.storage) else "writes"
+
+    def _is_closed(self, space: Space) -> bool:
+        return space._replica.writer.is_closed or self._services.journal.is_closed
+
+    def _warn_of_local_data(self, space: Space) -> None:
+        if not self._has_logged_offline:
             self._has_logged_offline = True
             logger.warning("space %r has only this node's local data, since %s", space.name, UNREACHED)
 
@@ -269,6 +335,7 @@ class OpenSpaces:
         holding = self._holdings.get(replica.name) if self._audience.fixed(replica.name) is None else None
         if holding is not None and holding.replica is replica and self._spaces.get(replica.title, space) is space:
             self._spaces.pop(replica.title, None)
+            space._end_catch_up()
             self._asked.pop(replica.title, None)
             replica.watches.end()
             replica.indexes.end_live_queries()

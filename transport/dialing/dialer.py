@@ -20,7 +20,7 @@ from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from gossamer.transport.address import host_of
-from gossamer.transport.base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint, ignore
+from gossamer.transport.base import MILLISECOND, SECOND, Conduit, DialFault, Env, HasUser, Hint, ignore
 from gossamer.transport.config import DialerConfig
 from gossamer.transport.dialing.candidates import Candidate, CandidateTable
 from gossamer.transport.dialing.dial_attempts import DialAttempt, DialRound, DialRounds
@@ -31,6 +31,7 @@ from gossamer.transport.errors import (
     HandshakeCut,
     HandshakeTimeout,
     KeyCopied,
+    OtherUser,
     Revoked,
     Selfie,
     WrongMesh,
@@ -41,11 +42,13 @@ from gossamer.transport.handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_V
 from gossamer.transport.identity import Identity, Mesh, NodeId
 from gossamer.transport.link import EstablishedLink, Traffic
 from gossamer.transport.opening import KeyCheck, Opening, Refusal, assume_unused
+from gossamer.transport.system.socket_users import ROOT, UNKNOWN
 from gossamer.transport.timeouts import GrowingTimeouts
 
 OVERLAY_LINKS_EXTRA = 96  # accepted beyond ``open_links_max``, so that links on demand cannot lock the overlay out
 
-_PERMANENT = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied, Revoked)  # refusals that a retry cannot change
+# Refusals that a retry cannot change.
+_PERMANENT = (WrongMesh, WrongSecret, WrongVersion, OtherUser, Selfie, KeyCopied, Revoked)
 
 # The host accepted the connection, and then closed it. A process that is exiting looks like this: its links close
 # first, and a dial that arrives before its listener closes lands in a backlog that is never served.
@@ -78,7 +81,8 @@ class Dialer:
       dialed. It is None unless many other members have discovered that node too.
 
     A backup that is opened as a copy ``is_isolated``: it ignores all hints, and accepts only clients. ``boot`` is a
-    random id for this start of the node, by which peers recognise a restart.
+    random id for this start of the node, by which peers recognise a restart. Without ``admits_other_users``, it
+    has no link to a process of another user of this machine.
     """
 
     def __init__(
@@ -90,7 +94,7 @@ class Dialer:
         on_clone: Callable[[], None] = ignore, on_seed: Callable[[NodeId], None] = ignore,
         on_outdated: Callable[[NodeId], None] = ignore,
         delay_ns: Callable[[str, int], tuple[int, int] | None] = lambda source, now: None,
-        lacks_links: Callable[[], bool] = lambda: False,
+        lacks_links: Callable[[], bool] = lambda: False, admits_other_users: bool = True,
     ) -> None:  # fmt: skip
         self._env = env
         self._id = identity.id
@@ -98,6 +102,7 @@ class Dialer:
         self._is_served = is_served
         self._lacks_links = lacks_links  # whether the overlay can use a link that it has not asked for
         self._is_isolated = is_isolated
+        self._admits_other_users = admits_other_users
         self._started_ns = env.mono()
         self._is_closed = False
         # This node has no link, and was refused because another process had its key first. The next link resets it.
@@ -189,7 +194,7 @@ class Dialer:
                 self._report(refusal)
 
             def admit(proven: Proven) -> str | None:
-                verdict = self._admit_inbound(proven)
+                verdict = self._check_user(conduit, proven) or self._admit_inbound(proven)
                 if verdict == "":  # the opening closes silently, so no other callback would release its slot
                     leave()
                 return verdict
@@ -419,7 +424,7 @@ class Dialer:
             timeout_ns=self._handshake_ns(conduit),
             on_demand=candidate.is_demanded and not candidate.is_wanted,
             on_link=lambda link: self._up(link, attempt), on_refused=lambda refusal: self._declined(attempt, refusal),
-            admit=lambda proven: self._admit_outbound(attempt, proven),
+            admit=lambda proven: self._check_user(conduit, proven) or self._admit_outbound(attempt, proven),
         )  # fmt: skip
 
     def _declined(self, attempt: DialAttempt, refusal: Refusal) -> None:
@@ -477,6 +482,18 @@ class Dialer:
             del self._committed[peer]
 
     # -- links -------------------------------------------------------------------------------------------------------
+
+    def _check_user(self, conduit: Conduit, proven: Proven) -> str | None:
+        """Return a reason to decline a process of another user, or None."""
+        if self._admits_other_users or not isinstance(conduit, HasUser):
+            return None
+        user = conduit.other_user()
+        if user == UNKNOWN:
+            return "unknown-user"  # it has probably just closed the connection, so a retry may succeed
+        # Root can read the data directory anyway, and a client has no data that could merge.
+        if user is None or (user == ROOT and proven.version == CLIENT_VERSION):
+            return None
+        return OtherUser.reason
 
     def _admit_outbound(self, attempt: DialAttempt, proven: Proven) -> str | None:
         """Decide on a peer that answered a dial. Return None to accept, a reason to decline, or "" to just close."""

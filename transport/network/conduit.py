@@ -21,6 +21,7 @@ from gossamer.transport.address import is_public
 from gossamer.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, ignore
 from gossamer.transport.network.aiohttp_internals import send_now
 from gossamer.transport.network.sockets import abort
+from gossamer.transport.system.socket_users import other_user
 from gossamer.transport.tasks import resolve_if_pending, start_later
 
 if TYPE_CHECKING:
@@ -93,6 +94,10 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         if not self._is_full or self._transport.is_closing():
             return self._queued_bytes
         return self._queued_bytes + self._transport.get_write_buffer_size()
+
+    def other_user(self) -> int | None:
+        """See ``HasUser``."""
+        return other_user(self._transport.get_extra_info("sockname"), self._transport.get_extra_info("peername"))
 
     def send(self, message: bytes) -> None:
         """Queue one message. Raises ``ValueError`` beyond ``MESSAGE_BYTES_MAX``, for which the peer would hang up."""

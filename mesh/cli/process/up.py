@@ -35,6 +35,7 @@ from gossamer.mesh.cli.process.service import report_ready, report_stopping
 from gossamer.mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from gossamer.mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
 from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.client.folder_locks import starting
 from gossamer.mesh.control.connection import is_running
 from gossamer.mesh.control.errors import ControlError, Misused
 from gossamer.mesh.control.remembered import FILE as REMEMBERED
@@ -147,6 +148,8 @@ def build_node(options: UpOptions, secret: str | None, name: str, data: Path) ->
         machine=role.machine, keeper=bool(role.keeper), **options.node_arguments,
     )  # fmt: skip
     node._advises_pairing = False  # ``advice`` names the option instead of the argument
+    # A default directory is in the folder of its mesh, and any of this user's commands may take it.
+    node._is_mesh_named = options.is_mesh_given or data_directories.is_default_directory(data)
     for agent in options.agents:
         node.add(agent)
     return node
@@ -170,7 +173,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = build_node(options, secret or read_remembered_secret(options, data), name, data)
             for plugin in options.plugins:
                 plugin.prepare_node(node)
-            await node.start()
+            with starting(data) if data_directories.is_shared(data) else contextlib.nullcontext():
+                await node.start()
         except StorageInUse:
             continue
         except DataOfAnotherMesh as failed:
@@ -360,7 +364,7 @@ async def _serve(
     secret_file = path and str(path.absolute())
     server = ControlServer(
         node, data, leave=over.set, version=own_version(), chaos=options.chaos,
-        invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
+        invitation={"secret_file": secret_file, "open": options.open, "discovery": node._searches_lan},
     )  # fmt: skip
     printer = EventPrinter(node, lines)
     link = None

@@ -19,6 +19,7 @@ NEXT_S = 0.25  # the next address is tried after this time, while the others go 
 REMEDIES = {  # for refusals that a retry does not change
     "wrong-mesh": "the node belongs to another mesh; give the name of that mesh",
     "wrong-secret": "the node's secret is different, or only one side has a secret",
+    "other-user": "the node has no secret, and so admits only its own user; run as that user, or give both a secret",
     "wrong-version": "the node's release does not support clients; upgrade it, or name another member",
     "not-invited": "not invited: only one side has an invitation; give the line from `gossamer invite`",
     "expired": "expired: the invitation was not used in time, or no node with the role admin renews certificates",

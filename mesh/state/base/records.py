@@ -54,6 +54,7 @@ STORE = "store"
 ENDS = "ends"
 ABSENT = "absent"
 FORMER = "former"
+READY = b"ready"  # the prefix of ``ready_key``
 OLDER = "older"
 UNSENT = "unsent"
 COMPACTED = "folded"  # the name on disk
@@ -90,7 +91,7 @@ def streams(disk: Records, tables: tuple[str, ...] = (OWN, BASE, FRAMES, FORKS))
 
 
 def ready_key(stream: str) -> bytes:
-    return b"ready" + stream_key(stream)
+    return READY + stream_key(stream)
 
 
 def log_key(slot: Slot) -> bytes:

@@ -40,6 +40,13 @@ def was_ready(storage: Records, stream: str) -> bool:
     return False
 
 
+def was_any_ready(storage: Records) -> bool:
+    """Whether ``ready`` has returned for some stream on this disk."""
+    with suppress(StorageFault):
+        return any(storage.scan(records.HINTS, records.READY, records.READY + b"\xff\xff"))
+    return False
+
+
 def store_ready(journal: Journal, stream: str) -> None:
     # In a store, this record would count as the program's data, which pairing and the reports of damage protect.
     journal.append([(records.HINTS, records.ready_key(stream), b"")], saved=nothing)

@@ -10,7 +10,8 @@ from gossamer import Node
 
 
 async def meet(secret):
-    async with Node("a", data="a", secret=secret) as a, Node("b", data="b", secret=secret) as b:
+    options = {"secret": secret} if secret else {"mesh": "default"}
+    async with Node("a", data="a", **options) as a, Node("b", data="b", **options) as b:
         a.counter("meetings").increment()
         for _ in range(80):
             if b.counter("meetings").value == a.counter("meetings").value:

@@ -60,6 +60,7 @@ def main(
         name=name, mesh=mesh or "default", secret_file=secret_file, open=is_open, join=join, discovery=not no_discovery,
         data=data.absolute() if data and join else None, json=as_json, chaos=False, grace_s=grace,
         listen=listen, advertise=advertise, invite=invite, settings=settings, node_arguments={"consensus": consensus},
+        is_mesh_given=mesh is not None,
     )  # fmt: skip
     page = WebOptions.read(web)
     if not join:
@@ -84,7 +85,7 @@ def _beside_node(options: UpOptions, data: Path | None, mesh: str | None) -> UpO
     return replace(
         options, beside=found["name"], mesh=found["mesh"], secret_file=options.secret_file or known, open=found["open"],
         listen=options.listen or listen_address(found), join=tuple(found["addresses"]),
-        discovery=options.discovery and found["discovery"],
+        discovery=options.discovery and found["discovery"], is_mesh_given=True,
         node_arguments={"consensus": options.node_arguments["consensus"] or found.get("consensus")},
     )  # fmt: skip
 
@@ -98,6 +99,7 @@ async def _start(options: UpOptions) -> Node:
             listen=options.listen, advertise=options.advertise, bootstrap=options.join, discovery=options.discovery,
             config=options.node_config,
         )  # fmt: skip
+        node._is_mesh_named = options.is_mesh_given
         await node.start()
     except ValueError as wrong:
         raise Misused(str(wrong), "see gossamer bridge --help") from None

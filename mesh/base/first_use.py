@@ -1,0 +1,17 @@
+"""Lists the open spaces that have not caught up with their mesh, so that a blocking call can wait for that first.
+
+A counter or a table refers only to its document, whose attributes a join replaces. So the mark cannot be kept there.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+from weakref import WeakValueDictionary
+
+
+class CatchesUp(Protocol):
+    async def _catch_up(self) -> None: ...
+
+
+# By the id of the document. A space keeps its documents alive, so no other object can have such an id.
+BEHIND: WeakValueDictionary[int, CatchesUp] = WeakValueDictionary()

@@ -1,0 +1,66 @@
+"""Finds the user at the other end of a TCP connection within this machine, as identd does (RFC 1413).
+
+This needs nothing of the peer, and no file that the processes of a user share. Only Linux publishes the owners.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+ROOT = 0
+UNKNOWN = -1
+READS_MAX = 3  # the kernel's table may skip a row while other sockets open and close
+
+_TABLES = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
+_ESTABLISHED = "01"  # in other states, a socket that its process has closed is listed as root's
+_MAPPED = bytes(10) + b"\xff\xff"  # the prefix of an IPv4 address in an IPv6 socket
+
+
+def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int | None:
+    """Return the owner of the socket at ``peer`` that is connected to ``own``, unless that is this process's user.
+
+    Returns ``UNKNOWN`` if the system lists its sockets, but not that one. Returns None for a peer on another machine,
+    and if the system has no such list.
+    """
+    if sys.platform != "linux":
+        return None
+    if own is None or peer is None:
+        return UNKNOWN
+    own_host = _packed(own[0])
+    peer_host = _packed(peer[0])
+    if peer_host != own_host and not ipaddress.ip_address(peer_host).is_loopback:
+        return None
+    local = _spellings(peer_host, peer[1])
+    remote = _spellings(own_host, own[1])
+    has_rows = False
+    for table in _TABLES * READS_MAX:
+        try:
+            with table.open(encoding="ascii") as rows:
+                next(rows, None)  # the header
+                for row in rows:
+                    has_rows = True
+                    _, row_local, row_remote, state, _, _, _, user, *_ = row.split()
+                    if row_local in local and row_remote in remote and state == _ESTABLISHED:
+                        return None if int(user) == os.geteuid() else int(user)
+        except (FileNotFoundError, PermissionError):  # without IPv6, or in a sandbox that hides /proc
+            continue
+        except OSError:  # as when no file descriptor is free, which must not admit anyone
+            return UNKNOWN
+    return UNKNOWN if has_rows else None
+
+
+def _packed(host: str) -> bytes:
+    return ipaddress.ip_address(host.partition("%")[0]).packed.removeprefix(_MAPPED)
+
+
+def _spellings(host: bytes, port: int) -> list[str]:
+    """Return the forms in which the tables may list this address: 32-bit words in the machine's byte order, in hex."""
+    spellings = []
+    for form in (host, _MAPPED + host) if len(host) == 4 else (host,):
+        words = (int.from_bytes(form[at : at + 4], sys.byteorder) for at in range(0, len(form), 4))
+        spellings.append("".join(f"{word:08X}" for word in words) + f":{port:04X}")
+    return spellings
