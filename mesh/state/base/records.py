@@ -55,6 +55,7 @@ STORE = "store"
 ENDS = "ends"
 ABSENT = "absent"
 FORMER = "former"
+READY = b"ready"  # the prefix of ``ready_key``
 OLDER = "older"
 UNSENT = "unsent"
 COMPACTED = "folded"  # the name on disk
@@ -91,7 +92,7 @@ def streams(disk: Records, tables: tuple[str, ...] = (OWN, BASE, FRAMES, FORKS))
 
 
 def ready_key(stream: str) -> bytes:
-    return b"ready" + stream_key(stream)
+    return READY + stream_key(stream)
 
 
 def unreported_key(stream: str) -> bytes:

@@ -10,10 +10,8 @@ from gossamer import Node
 
 
 async def meet(secret, merge=False):
-    async with (
-        Node("a", data="a", secret=secret, merge=merge) as a,
-        Node("b", data="b", secret=secret, merge=merge) as b,
-    ):
+    options = {"secret": secret, "merge": merge} if secret else {"mesh": "default"}
+    async with Node("a", data="a", **options) as a, Node("b", data="b", **options) as b:
         a.counter("meetings").increment()
         for _ in range(80):
             if b.counter("meetings").value == a.counter("meetings").value:
