@@ -42,6 +42,9 @@ class FakeSpace:
         self.watchers: list[asyncio.Queue[Any]] = []
         self.doc = Document("fake")  # texts are too much to pretend
 
+    def _client_write(self) -> Any:
+        return nullcontext()
+
     def _open(self, key: str, kind: str) -> None:
         if self.types.setdefault(key, kind) != kind:
             raise Clash(f"{key} is a {self.types[key]}, not a {kind}")

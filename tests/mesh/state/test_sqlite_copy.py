@@ -132,7 +132,7 @@ def test_the_times_of_a_column_have_one_form_that_pandas_reads(tmp_path, zone):
         visits = node.table("visits", Visit)
         for at in moments:
             visits.add(Visit(at, at.timetz(), moments[0], str(at)))
-        visits.add(Visit(None, time(), moments[0], ""))
+        visits.add(Visit(None, time(tzinfo=zone), moments[0], ""))
         node.space().to_sqlite(tmp_path / "copy.db")
         assert [row["at"] for row in node.sql(statement)] == [*map(str, moments), None]
     *rows, last = rows_in(tmp_path / "copy.db", statement)

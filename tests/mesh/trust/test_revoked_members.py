@@ -183,7 +183,7 @@ def test_doctor_does_not_advise_starting_a_revoked_member(world: World, end: str
     world.run_for(2.0)
     getattr(out, end)()
     world.run_for(30.0)
-    assert len(remedies()) == 2  # for the clean-up, and for the voters
+    assert len(remedies()) == 1  # for the voters
     world.revoke(out.name, at=first)
     assert remedies() == []
     first.stop()

@@ -22,7 +22,7 @@ from gossamer.sim import World
 from gossamer.sim.chaos.byzantine import corrupt
 from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.scenario import find
-from gossamer.sim.scenarios.retired import TENDING, hear, kept
+from gossamer.sim.scenarios.retired import TENDING, hear
 from gossamer.sim.scenarios.rights import agree, grant, invited, publish, withdraw
 from gossamer.transport.base import ignore
 from gossamer.transport.identity import NodeId, Origin
@@ -308,12 +308,13 @@ def test_a_newcomer_waits_for_the_snapshot_of_a_writer(world: World) -> None:
 def test_readers_and_revoked_members_hold_up_no_clean_up(world: World) -> None:
     a, reader, thief = met(world, a="writer", reader="reader", thief="writer")
     thief.node.text("t").append("gone")
+    a.node.counter("n").increment()
     world.run_for(0.5)
     world.revoke("thief", at=a)
-    a.node.text("t").delete(0, 4)
+    a.node.space().delete("n")
     world.run_in(a, a.node.space().confirm("all"))
-    assert kept(reader)
-    world.run_until(lambda: not kept(reader), within=60.0)
+    assert "n" in reader.node.space().stats()["keys"]
+    world.run_until(lambda: "n" not in reader.node.space().stats()["keys"], within=60.0)
 
 
 def test_a_reader_gives_up_what_lies_beyond_a_retirement(world: World) -> None:
