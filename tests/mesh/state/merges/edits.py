@@ -5,12 +5,13 @@ Each *kind* of edit has the key of the same name. There are few names below it, 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from random import Random
 from typing import Annotated, Any, NamedTuple
 
 from gossamer import Counter, Text
-from gossamer.crdt import Map
+from gossamer.crdt import Map, ObjectRemoved
 
 NAMES = "ab"
 TABLES = ("table", "trash")
@@ -132,7 +133,8 @@ def edit_objects(doc: Any, choice: Choice, rng: Random) -> Done:
     elif draw < 0.8:
         items.map(at).counter("votes").increment()
     else:
-        splice(items.map(at).text("note"), rng, choice.new)
+        with suppress(ObjectRemoved):  # an item that only a concurrent write has kept ends with its last character
+            splice(items.map(at).text("note"), rng, choice.new)
     return Done("write")
 
 

@@ -265,8 +265,8 @@ class History:
     def cut_off(self, member: SimNode) -> Iterator[None]:
         self.say(f"  {member.name} is cut off")
         with self.world.partition([member]) as partition:
+            partition.asked = False  # after an earlier outage, no member may dial while it lasts
             yield
-            self.world.run_until(lambda: partition.fired, within=MEET_WITHIN_S)
         self.say(f"  {member.name} is connected")
 
     def pass_time(self, seconds: float, *, may_stay_awake: bool = True) -> None:
@@ -317,7 +317,9 @@ class History:
 
     def turns(self) -> None:
         """Two members with disks work in turns, and do not meet until the end."""
-        self.meet()  # or edits would end with a member that has no disk
+        self.meet()
+        if len(self.running()) > len(self.with_disks()):
+            self.world.run_for(1)  # until the edits of the members without a disk are on the disks of the others
         disks = self.with_disks()
         for member in self.running():
             self.switch_off(member)
