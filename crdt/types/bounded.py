@@ -112,6 +112,7 @@ class BoundedStore(RowStore):
     def rights(self) -> dict[int, int]:
         """Return the rights by actor number. A debt is negative."""
         held: dict[int, int] = {}
+        inherited: dict[tuple[int, int], int] = {}  # by heir and former actor
         for index, row in self.table.items():
             if row.is_spent:
                 continue
@@ -120,6 +121,10 @@ class BoundedStore(RowStore):
                 moved = total - row.base.sent.get(receiver, 0)
                 held[index] -= moved
                 held[receiver] = held.get(receiver, 0) + moved
+                if moved < 0:
+                    inherited[index, receiver] = -moved
+        if inherited:
+            _cancel_removed_inheritance(held, inherited)
         return held
 
     def value(self, names: ActorTable) -> int:
@@ -237,6 +242,22 @@ class Bounded(Number):
         self._doc.target(self._path, BoundedStore)  # a clash of types is the better reason to refuse
         others = {actor: held for actor, held in self.holders.items() if actor != self._doc.actor}
         raise BoundExceeded(self.path, amount, rights, others)
+
+
+def _cancel_removed_inheritance(held: dict[int, int], inherited: dict[tuple[int, int], int]) -> None:
+    """Take back the rights that were inherited while a concurrent removal cancelled them.
+
+    They would otherwise count again, since the debt of a former actor reads as 0, and it never repays it.
+    """
+    for _ in range(len(inherited)):  # an heir may be the former actor of another
+        indebted = [(heir, former) for (heir, former), amount in inherited.items() if amount and held[former] < 0]
+        if not indebted:
+            return
+        for heir, former in indebted:
+            amount = min(inherited[heir, former], -held[former])
+            inherited[heir, former] -= amount
+            held[former] += amount
+            held[heir] -= amount
 
 
 def inherit(counter: Bounded, former: str) -> None:

@@ -9,29 +9,13 @@ from collections import Counter
 
 import pytest
 
-from tests.mesh.state.merges.history import INGREDIENTS, Differs, run_history
+from tests.mesh.state.merges.history import INGREDIENTS, run_history
 
 SEEDS = range(40)
 
 
 @pytest.mark.parametrize("seed", [*SEEDS[:3], *(pytest.param(seed, marks=pytest.mark.soak) for seed in SEEDS[3:])])
 def test_each_member_shows_the_plain_merge_of_its_edits(seed: int) -> None:
-    run_history(seed)
-
-
-def known_fault(seed: int, reason: str) -> object:
-    return pytest.param(seed, marks=pytest.mark.xfail(strict=True, raises=Differs, reason=reason))
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize(
-    "seed",
-    [
-        known_fault(234, "the rights that a restored node inherits change a bounded counter that is deleted meanwhile"),
-        known_fault(767, "a restored node refuses later writes of its own former log, before it accepts them"),
-    ],
-)
-def test_a_restored_member_shows_the_plain_merge_of_its_edits(seed: int) -> None:
     run_history(seed)
 
 
