@@ -32,7 +32,7 @@ class ActorTable:
     The numbers differ between replicas, so **never break a tie by them**. Use the names.
     """
 
-    __slots__ = ("indices", "names", "skipped", "unasked")
+    __slots__ = ("indices", "names", "skipped", "unasked", "with_removed_rows")
 
     def __init__(self) -> None:
         self.names: list[str] = []  # by number
@@ -42,6 +42,8 @@ class ActorTable:
         self.unasked: set[str] = set()
         # These have written a forged purge, which was not performed. The node reports them as misbehaving.
         self.skipped: set[str] = set()
+        # Another actor has deleted a counter with a row of these, which only they may discard.
+        self.with_removed_rows: set[int] = set()
 
     def __len__(self) -> int:
         return len(self.names)

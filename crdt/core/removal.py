@@ -62,7 +62,9 @@ def read_totals(plain: TotalsPlain, dot: Dot, refs: Sequence[int], actors: Actor
     names = actors_of(dot, refs, actors) if plain else ()
     for place, kind, rows in plain:
         read = STORES[kind]().read_row
-        totals[resolved(place, names), kind] = {refs[ref]: read(row, refs) for ref, *row in rows}  # type: ignore[index]
+        by_actor = {refs[ref]: read(row, refs) for ref, *row in rows}  # type: ignore[index]
+        totals[resolved(place, names), kind] = by_actor
+        actors.with_removed_rows.update(by_actor)
     return totals
 
 

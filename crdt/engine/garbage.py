@@ -80,6 +80,7 @@ def _collect(doc: DocumentWriter) -> Iterator[tuple[int, int]]:
     searched = (sum(doc._clock), doc.index, doc.has_older_replicas())
     if searched == doc._searched:
         return
+    doc.actors.with_removed_rows.discard(doc.index)
     found: list[_Found] = []
     for work in _search(doc, doc._root, (), b"", found):
         yield work, 0

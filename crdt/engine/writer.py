@@ -55,7 +55,8 @@ class DocumentWriter(Tree):
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
-    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``, ``has_older_replicas``.
+    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``, ``has_older_replicas``,
+    ``has_removed_own_rows``.
     """
 
     def __init__(
@@ -298,6 +299,11 @@ class DocumentWriter(Tree):
     @property
     def forgets(self) -> bool:
         return self._root.forgets and self.has_older_replicas()
+
+    @property
+    def has_removed_own_rows(self) -> bool:
+        """Whether another actor has deleted a counter with a row of this one, since the last search for garbage."""
+        return self.index in self.actors.with_removed_rows
 
     @property
     def retired(self) -> dict[str, int]:

@@ -256,6 +256,7 @@ class Spaces:
         The caller closes the storage afterwards.
         """
         self._services.sweeper.is_stopping = True
+        await self._upkeep.collect_before_stop()
         await self._upkeep.compact_before_stop()
         self.writers.close()
         self.batch.commit()

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.waits import wait_until
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.members.decisions import Decisions
 from gossamer.mesh.state.members.reports import Reports
@@ -21,6 +22,8 @@ STOP_COMPACTION_BYTES = (
     64 << 10
 )  # shorter logs are not compacted at a stop, since they are replayed in a few milliseconds
 STOP_COMPACTIONS_NS = 3 * SECOND  # the longest time that a stop waits for compactions
+STOP_COLLECTION_S = 3.0  # the same for garbage collection
+STOP_POLL_S = 0.005
 
 
 class PartialSpaces(Protocol):
@@ -76,8 +79,22 @@ class Upkeep:
 
     def collect_garbage(self) -> None:
         """Begin to collect garbage in each space that is not busy. ``is_collecting`` is true there until it is done."""
+        self._collect_in(self._replicas.values())
+
+    async def collect_before_stop(self) -> None:
+        """Discard this node's rows of the counters that others have deleted. A short run never reaches a clean-up."""
+        replicas = [replica for replica in self._replicas.values() if replica.doc.has_removed_own_rows]
+        if replicas:
+            self._collect_in(replicas)
+
+            def is_done() -> bool:
+                return not any(replica.state.admission.is_collecting for replica in replicas)
+
+            await wait_until(is_done, STOP_POLL_S, STOP_COLLECTION_S)
+
+    def _collect_in(self, replicas: Iterable[Replica]) -> None:
         rights = self._services.rights
-        for replica in self._replicas.values():
+        for replica in replicas:
             state = replica.state
             if replica.writer.open_transaction is not None or state.rebuild.is_stale or state.admission.is_collecting:
                 continue

@@ -130,3 +130,25 @@ def test_a_retired_node_that_has_returned_can_write_after_its_next_restart(world
     attic.restart()
     attic.node.counter("sales").increment()
     world.run_until(lambda: desk.node.counter("sales").value == 2, within=10)
+
+
+@dataclass
+class Hit:
+    count: Annotated[int, Counter] = 0
+
+
+def test_an_expiring_table_does_not_grow_although_its_writer_runs_only_for_seconds():
+    sizes = []
+    with World(seed=1) as world:
+        server, script = world.spawn(2)
+        for _ in range(5):
+            world.run_for(3)
+            for _ in range(50):
+                script.node.table("hits", Hit).add(Hit(1))
+            world.run_until(lambda: len(server.node.table("hits", Hit)) == 50)
+            script.stop()
+            assert server.node.table("hits", Hit).expire(before="~") == 50
+            world.run_for(10)
+            sizes.append(server.node.space().stats()["bytes"])
+            script.restart()
+    assert sizes[-1] < 1.1 * sizes[0]
