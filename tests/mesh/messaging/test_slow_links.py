@@ -244,16 +244,20 @@ def test_a_stop_warns_if_the_link_breaks_meanwhile(world, start, caplog) -> None
 
 @any_way
 @pytest.mark.parametrize("order", ["alone", "together", "after the peer"])
-def test_a_stop_on_a_fast_network_is_quick_and_silent(world, start, caplog, way, order) -> None:
+def test_a_stop_on_a_fast_network_is_quick_and_reports_only_what_it_drops(world, start, caplog, way, order) -> None:
     a, b, _ = start(3)
     world.run_for(3.0)
+    received = []
     for sender, receiver in (a, b), (b, a):
-        listen(receiver)
+        received.append(listen(receiver))
         world.run_in(sender, send(sender.node, receiver.name, way, 3))
     if order == "after the peer":
         b.stop()
     assert timed_stop(world, *((a, b) if order == "together" else (a,))) < 0.1
-    assert not warnings(caplog)
+    # The seed decides whether a message reaches its receiver before that stops. Each stop that drops some says so.
+    incomplete = 0 if way == "write" else sum(len(messages) < 3 for messages in received)
+    assert len(warnings(caplog)) == incomplete
+    assert all("abandons unhandled messages" in warning for warning in warnings(caplog))
 
 
 def test_a_whole_mesh_stops_without_a_warning_of_the_sender(world, caplog) -> None:

@@ -179,7 +179,7 @@ def test_without_a_majority_calls_name_the_missing_voters(mesh: Mesh) -> None:
         began = mesh.world.now
         with pytest.raises(NoQuorum) as raised:
             mesh.count(timeout=3.0)
-        assert mesh.world.now - began <= 3.0
+        assert round(mesh.world.now - began, 9) <= 3.0  # virtual time is in nanoseconds
         assert raised.value.missing == tuple(each.name for each in followers)
         assert raised.value.may_take_effect == is_in_doubt
     assert mesh.run(lambda it: it.peek(b"0", what="a read", timeout=1.0)) == b"1"
