@@ -57,7 +57,7 @@ def table_of(doc: Any, kind: str) -> Any:
 
 def view(doc: Any, kind: str) -> Any:
     if kind == "trash":
-        table = table_of(doc, kind)
+        table = doc.table(kind, Order)  # ``trash=True`` would be an edit, since the table stores it
         return dict(table.items()), list(table.deleted())
     if kind == "table":
         return dict(table_of(doc, kind).items())
