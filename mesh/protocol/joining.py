@@ -261,6 +261,10 @@ class Joining:
         """Whether the node has met its mesh, which it may have lost since."""
         return self._node is not None and self._node.met_at is not None
 
+    def reaches_member(self) -> bool:
+        """Whether another member is present."""
+        return self._node is not None and self._node.reaches_member()
+
     def misses_mesh(self) -> bool:
         """Whether the node is ``unreached``, or would be if the search ended now."""
         node = self._node

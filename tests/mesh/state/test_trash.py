@@ -199,7 +199,7 @@ def test_another_member_obeys_the_option(way):
         empty = space.export()
         events = space.watch()
         issues_of(office)
-        world.run_until(converged, within=60.0)
+        world.run_until(lambda _: space.clock, within=60.0)  # the option is stored once the office has joined
         assert events.take_all() == [] and space.value == {} and space.export() == empty
         issues = space.table("issues", Issue)
         issues["a"] = issue()
@@ -240,3 +240,28 @@ def test_a_visitor_of_a_space_stores_the_option_only_if_that_lacks_it():
             world.run(space.ready())
             assert sum(space.clock.values()) == 1
             world.run(space.close())
+
+
+def test_a_newcomer_may_open_a_table_in_a_space_that_was_dropped_and_created_again():
+    with World(seed=1) as world:
+        (office,) = world.spawn(1)
+        office.node.space("shop").map("prices")["tea"] = 3
+        world.run(office.node.drop_space("shop"))
+        office.node.space("shop").table("issues", Issue)["a"] = issue()
+        (tablet,) = world.spawn(1)
+        space = tablet.node.space("shop")
+        issues = space.table("issues", Issue, trash=True)
+        world.run(space.ready())
+        issues["b"] = issue()
+        world.run_until(converged, within=60.0)
+        del office.node.space("shop").table("issues", Issue)["b"]
+        world.run_until(converged, within=60.0)
+        assert (list(issues), list(issues.deleted())) == (["a"], ["b"])
+
+
+def test_opening_a_table_on_a_lone_node_without_a_disk_writes_nothing():
+    with World(seed=1) as world:
+        (script,) = world.spawn(1, data=None)
+        assert not issues_of(script)
+        world.run(script.node.space().ready())
+        assert not script.node.space().clock
