@@ -1,22 +1,26 @@
 """The lease on the share of a node without a disk, which would otherwise end with its process.
 
-The members with a disk are the grantors, since they count until they are retired, whereas each side of a partition
-soon stops counting the others. A mesh without grantors has no leases.
+The holder names its grantors in its own log, and only a share with named grantors is ever reclaimed. The two sides
+cannot each use their own view of the members: it changes when one stops or joins, which the other side may not see.
+Whoever has the names also has all that the holder used without a lease. A named member is a grantor, online or not,
+until it is retired or the holder has replaced it.
 
 Both sides use one step, ``exchange``: enough grantors store this node's writes, and this node then fetches theirs. A
-grantor needs a majority, and a holder half. Those sets overlap, so of two exchanges one sees the writes of the other.
+claimant needs a majority, and a holder half. Those sets overlap, so of two exchanges one sees the writes of the other.
 
 1. The holder uses its share only for ``LEASE_S`` after the start of an exchange in which it found no mark.
-2. A grantor marks an absent holder, exchanges, and waits for longer than ``LEASE_S``. By then the holder has stopped.
+2. A claimant marks an absent holder, exchanges, and waits for longer than ``LEASE_S``. By then the holder has stopped.
 3. It writes its claim (``reclaim.py``), exchanges again, and reclaims the share if the mark is still there.
 4. A holder that finds a mark removes it and exchanges again. It continues once no claim is open, so either the
    claimant has seen the removal, or the holder has seen the result.
+5. A holder that names other grantors also needs the former ones, until one exchange has succeeded. So a claimant that
+   asks those either finds the new names and starts again, or has its mark seen.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
 from gossamer.mesh.base.errors import MeshError
@@ -33,45 +37,70 @@ EXCHANGE_S = 2.0  # guess: for a commit and two round trips
 RETRY_S = 0.5
 
 
-def grantors(context: Context) -> list[NodeId]:
+def candidates(context: Context) -> frozenset[NodeId]:
     """Return the counted members with a disk that vote and may write, this node included."""
     members = context.members
     counted = {context.id, *members.voters()}
-    return sorted(filter(context.rights.may_write, counted.intersection(members.keepers())))
+    return frozenset(filter(context.rights.may_write, counted.intersection(members.keepers())))
 
 
-async def exchange(context: Context, ledger: Ledger, key: str, actors: Iterable[str] = ()) -> None:
-    """Wait until enough grantors have stored this node's writes, and it has theirs and what they have of ``actors``.
+def unretired(context: Context, members: Iterable[NodeId]) -> frozenset[NodeId]:
+    return frozenset(member for member in members if not context.members.is_retired(member))
 
-    Raises ``TimeoutError``.
+
+def offline(context: Context, members: Iterable[NodeId]) -> list[NodeId]:
+    return sorted(member for member in members if member != context.id and not context.is_present(member))
+
+
+def is_majority(grantors: frozenset[NodeId], members: Collection[NodeId]) -> bool:
+    return 2 * len(grantors.intersection(members)) > len(grantors)
+
+
+def is_half(grantors: frozenset[NodeId], members: Collection[NodeId]) -> bool:
+    return 2 * len(grantors.intersection(members)) >= len(grantors)
+
+
+async def exchange(
+    context: Context,
+    ledger: Ledger,
+    key: str,
+    groups: Iterable[frozenset[NodeId]],
+    is_enough: Callable[[frozenset[NodeId], Collection[NodeId]], bool],
+    actors: Iterable[str] = (),
+) -> None:
+    """Wait until enough grantors of each of the ``groups`` have stored this node's writes, and it has theirs and what
+    they have of ``actors``. Raises ``TimeoutError``.
     """
     space = ledger.space
-    members = grantors(context)
+    groups = [unretired(context, group) for group in groups]
+    members = frozenset[NodeId]().union(*groups)
+    answered = {context.id}
     if context.id in members:
-        missing = len(members) // 2
         await space.flush()
-    else:
-        missing = max(1, (len(members) + 1) // 2)
     body = [key, space.actor, space.clock.get(space.actor, 0), sorted(actors)]
 
-    async def ask(member: NodeId) -> bool:
+    async def ask(member: NodeId) -> None:
         with suppress(MeshError):
             clock: dict[str, int] | None = await context.request(member, EXCHANGE, body, timeout=EXCHANGE_S)
             if clock is not None:
                 await context.progress.wait_until(lambda: covers(space, clock), EXCHANGE_S)
-                return covers(space, clock)
-        return False
+                if covers(space, clock):
+                    answered.add(member)
 
-    if not missing:
+    def is_done() -> bool:
+        return all(is_enough(group, answered) for group in groups)
+
+    if is_done():
         return
-    present = [member for member in members if member != context.id and context.is_present(member)]
+    present = [member for member in sorted(members) if member != context.id and context.is_present(member)]
     asked = [asyncio.ensure_future(ask(member)) for member in present]
     try:
         pending = set(asked)
         while pending:
             done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            missing -= sum(request.result() for request in done)
-            if missing <= 0:
+            for request in done:
+                request.result()
+            if is_done():
                 return
     finally:
         for request in asked:
@@ -87,7 +116,9 @@ class ShareLease:
         self._ledger = ledger
         self._key = key
         self._has_disk = context.peers[context.id].has_disk
-        self._end_s = self._now_s() + LEASE_S  # this node has had no share so far, and so no mark
+        self._end_s = 0.0
+        self._was_renewed = False  # and so grantors know of it
+        self._named: list[frozenset[NodeId]] = []  # each group of grantors on which a claimant may rely, newest last
         self._removals = 0  # how often it has removed its marks …
         self._settled_removals = 0  # … and after how many of those it has seen no open claim
 
@@ -96,8 +127,36 @@ class ShareLease:
 
     @property
     def applies(self) -> bool:
-        """Whether other members may reclaim this node's share. Those of an earlier release grant no lease."""
-        return not self._has_disk and bool(grantors(self._context)) and not self._context.members.older()
+        """Whether other members may reclaim this node's share."""
+        return any(unretired(self._context, group) for group in self._named)
+
+    @property
+    def missed_grantors(self) -> list[NodeId]:
+        """The offline grantors without which the lease cannot be renewed."""
+        missed: set[NodeId] = set()
+        for named in self._named:
+            group = unretired(self._context, named)
+            absent = offline(self._context, group)
+            if not is_half(group, group.difference(absent)):
+                missed.update(absent)
+        return sorted(missed)
+
+    def name_grantors(self) -> None:
+        """Begin the lease, or let it follow the members."""
+        if self._has_disk or self._context.members.older():  # those of an earlier release grant no lease
+            return
+        ledger = self._ledger
+        named = ledger.grantors_of(ledger.space.actor)
+        members = candidates(self._context)
+        if members and members != named:  # the last one to stop stays named, as it may return and reclaim
+            now_s = self._now_s()
+            with suppress(MeshError):
+                ledger.name_grantors(members)
+                if not named:  # this log has had no lease so far, and so no mark
+                    self._named = []
+                    self._was_renewed = False
+                    self._end_s = now_s + LEASE_S
+                self._named = [*(group for group in self._named if group != members), members]
 
     @property
     def left_s(self) -> float:
@@ -106,6 +165,14 @@ class ShareLease:
     @property
     def has_ended(self) -> bool:
         return self.left_s <= 0 and self.applies
+
+    async def announce(self, timeout_s: float) -> None:
+        """Try to tell the grantors of the lease before rights arrive, or a crash right afterwards would strand them."""
+        self.name_grantors()
+        if self.applies and not self._was_renewed:
+            with suppress(TimeoutError, MeshError):
+                async with asyncio.timeout(timeout_s):
+                    await self._try_to_renew()
 
     async def keep(self) -> None:
         """Renew the lease whenever this node has a share, until it is cancelled."""
@@ -117,6 +184,7 @@ class ShareLease:
 
     async def renew(self, timeout_s: float) -> bool:
         """Returns whether the lease was renewed, or none is needed. Each claimant then sees this node's writes."""
+        self.name_grantors()
         if not self.applies:
             return True
         with suppress(TimeoutError, MeshError):
@@ -133,8 +201,9 @@ class ShareLease:
             self._removals += 1
         removals = self._removals
         began_s = self._now_s()
+        named = self._named
         try:
-            await exchange(self._context, ledger, self._key)
+            await exchange(self._context, ledger, self._key, named, is_half)
         except TimeoutError:
             return False
         if ledger.marks_of(ledger.space.actor) or removals != self._removals:
@@ -143,5 +212,8 @@ class ShareLease:
             if not all(self._context.members.is_retired(node_of(actor)) for actor in ledger.claimants):
                 return False
             self._settled_removals = removals
+        if self._named is named:
+            self._named = named[-1:]
+        self._was_renewed = True
         self._end_s = max(self._end_s, began_s + LEASE_S)
         return True

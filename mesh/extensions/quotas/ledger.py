@@ -37,8 +37,9 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from gossamer.crdt import Bounded, Map
-from gossamer.mesh.extensions.quotas.names import LEDGERS, TOTALS, node_of
+from gossamer.mesh.extensions.quotas.names import LEASES, LEDGERS, TOTALS, node_of
 from gossamer.mesh.state.space import Space
+from gossamer.transport.identity import NodeId
 
 UNITS_MAX = 1 << 62  # per operation
 
@@ -217,6 +218,13 @@ class Ledger:
                 self._repay(min(reservation.units, self.counter.rights, -self.balance))
 
     # -- leases ------------------------------------------------------------------------------------------------------
+
+    def grantors_of(self, actor: str) -> frozenset[NodeId]:
+        """The members that ``actor`` has last named as its grantors. Without any, its share is no lease."""
+        return frozenset(map(NodeId, self.space.map(LEASES).map(self._key).get(actor, ())))
+
+    def name_grantors(self, members: Iterable[NodeId]) -> None:
+        self.space.map(LEASES).map(self._key)[self.space.actor] = sorted(map(bytes, members))
 
     def marks_of(self, actor: str) -> list[str]:
         return [mark for mark in self._read().get("marks", ()) if mark.partition(" ")[0] == actor]

@@ -13,6 +13,7 @@ from gossamer.transport.identity import NodeId, Origin
 SPACE = "mesh.quotas"  # a bounded counter for each quota, under "NAMESPACE/NAME" or "NAMESPACE/NAME/per SECONDS s"
 LEDGERS = "ledgers"  # beside them, a map by the same keys: see ``mesh.extensions.quotas.ledger``
 TOTALS = "totals"  # another such map, apart from the ledgers because every ``take`` writes to it
+LEASES = "leases"  # and another, apart because it has an entry for each process without a disk that had a share
 SHARE = "mesh/share"  # a request: transfer some of your free rights to me
 INHERIT = "mesh/quota-inherit"  # I am stopping: fetch my rights with RELEASE
 RELEASE = "mesh/quota-release"  # transfer all rights that you can to me

@@ -111,6 +111,7 @@ class Quota:
         """
         self._require_current()
         self.ledger.grant(self._amount(units))
+        self.lease.name_grantors()
 
     async def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None:
         """Use ``units``, and request them from other nodes if this node has too few.
@@ -136,6 +137,7 @@ class Quota:
 
     async def _use_up(self, units: int) -> bool:
         """Take free units for good. Returns False, with the take undone, if the grantors could still reclaim them."""
+        self.lease.name_grantors()
         self.ledger.take(units)
         await self._quotas.space.flush()  # else a power cut would give them back
         if not self.lease.applies:
@@ -158,6 +160,8 @@ class Quota:
         if self.per is not None:
             return
         returned = self.ledger.give_back(self._amount(units))
+        if returned:
+            self.lease.name_grantors()
         if returned < units and self._context.joining.awaits("writes", self._context.title(SPACE)):
             if not self._returning:
                 self._context.spawn(self._catch_up(), "quotas")
@@ -274,6 +278,8 @@ class Quota:
         if not self._quotas.hand_over.has_begun:
             with self._quotas.hand_over.expecting_rights():
                 if not self.lease.has_ended or await self.lease.renew(EXCHANGE_S):
+                    if self._holders():
+                        await self.lease.announce(ASK_S)
                     self.settle()
                     await self._ask_holders(units)
                     if self.free < units and await self.reclaimer.run():
@@ -286,7 +292,15 @@ class Quota:
         error = QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
         if not is_leased:
             why = "This node has no disk, so its share needs a lease from half of the members with a disk"
-            error.args = (f"{error}. {why}: start them, or use `gossamer retire` for those that will not return",)
+            missed = self.lease.missed_grantors
+        else:
+            why = "The share of an offline node without a disk returns only with a majority of the members with a disk"
+            missed = self.reclaimer.missed_grantors()
+        if missed or not is_leased:
+            names = ", ".join(repr(self._context.members.name_of(member)) for member in missed) or "them"
+            error.args = (f"{error}. {why}: start {names}, or use `gossamer retire` for those that will not return",)
+            if missed:
+                return error  # the cause is known, so the general advice on joining would mislead
         elif self._lacks_former_writes():
             error.args = (f"{error}. This node was restored, and its share waits: see `gossamer doctor`",)
         return self._context.joining.explained(error)
@@ -547,7 +561,9 @@ class HandOver:
                 if not clock:
                     raise TimeoutError
                 await self._context.progress.wait_until(lambda: covers(self._space, clock))
-                self._settled()
+                for each in self._settled():
+                    if each.ledger.counter.rights:
+                        each.lease.name_grantors()
                 await self._context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it
 
 

@@ -15,7 +15,15 @@ from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.quotas.events import QuotaReclaimed
-from gossamer.mesh.extensions.quotas.lease import LEASE_S, MARGIN_S, exchange, grantors
+from gossamer.mesh.extensions.quotas.lease import (
+    LEASE_S,
+    MARGIN_S,
+    candidates,
+    exchange,
+    is_majority,
+    offline,
+    unretired,
+)
 from gossamer.mesh.extensions.quotas.ledger import Ledger, covers
 from gossamer.mesh.extensions.quotas.names import CLOCK, absent_holders, node_of
 from gossamer.mesh.extensions.quotas.reservations import overdue
@@ -45,25 +53,36 @@ class Reclaimer:
         self._retry_at = 0.0
         self._is_scheduled = False
         self._watched: set[str] = set()  # the actors for whose lease this node waits
-        self._lapsed: dict[str, str] = {}  # those of them whose lease has ended, with this node's mark
+        # Those of them whose lease has ended, with this node's mark and the grantors that have stored it.
+        self._lapsed: dict[str, tuple[str, frozenset[NodeId]]] = {}
 
     @property
     def is_running(self) -> bool:
         return self._lock.locked()
 
     def watch_leases(self) -> None:
-        """On a grantor, begin to wait for the leases of the absent holders without a disk."""
+        """On a member with a disk, begin to wait for the leases of the absent holders without a disk."""
         for actor in absent_holders(self._context, self._ledger.holders):
-            if actor not in self._watched and self._context.id in grantors(self._context):
+            if actor not in self._watched and self._context.id in candidates(self._context):
                 self._watched.add(actor)
                 self._context.spawn(self._watch_lease(actor), "lease of a quota")
+
+    def missed_grantors(self) -> list[NodeId]:
+        """Return the offline grantors without which the share of an absent holder cannot be reclaimed."""
+        missed: set[NodeId] = set()
+        for actor in absent_holders(self._context, self._ledger.holders):
+            group = unretired(self._context, self._ledger.grantors_of(actor))
+            absent = offline(self._context, group)
+            if not is_majority(group, group.difference(absent)):
+                missed.update(absent)
+        return sorted(missed)
 
     async def _watch_lease(self, actor: str) -> None:
         try:
             await self._context.catch_up()
             while self._is_absent_holder(actor):
-                # A holder of an earlier release would not stop.
-                if not self._context.members.older():
+                # A holder without grantors would not stop, and a member of an earlier release knows no marks.
+                if unretired(self._context, self._ledger.grantors_of(actor)) and not self._context.members.older():
                     with suppress(MeshError):
                         await self._end_lease(actor)
                 await self._pause()
@@ -78,32 +97,38 @@ class Reclaimer:
             await asyncio.sleep(AGAIN_S)
 
     async def _end_lease(self, actor: str) -> None:
-        """Mark ``actor``, and reclaim its share after the lease. Returns early if it is online or removes the mark."""
+        """Mark ``actor``, and reclaim its share after the lease.
+
+        Returns early if it is online, removes the mark, or has named other grantors.
+        """
         ledger = self._ledger
+        named = ledger.grantors_of(actor)
         mark = ledger.mark(actor, self._context.rng("quotas").randbytes(8).hex())
         try:
-            while mark in ledger.marks_of(actor) and self._is_absent_holder(actor):
+            while self._stands(actor, mark, named) and self._is_absent_holder(actor):
                 if actor in self._lapsed:
                     await self.run()
                     await self._pause()
                     continue
                 try:
-                    await exchange(self._context, ledger, self._key)
+                    await exchange(self._context, ledger, self._key, [named], is_majority, [actor])
                 except TimeoutError:
                     await self._pause()
                 else:
-                    await asyncio.sleep(LEASE_S + MARGIN_S)
-                    self._lapsed[actor] = mark
+                    if self._stands(actor, mark, named):
+                        await asyncio.sleep(LEASE_S + MARGIN_S)
+                        self._lapsed[actor] = mark, named
         finally:
             self._lapsed.pop(actor, None)
         if mark in ledger.marks_of(actor):
             ledger.unmark([mark])
 
+    def _stands(self, actor: str, mark: str, named: frozenset[NodeId]) -> bool:
+        return mark in self._ledger.marks_of(actor) and self._ledger.grantors_of(actor) == named
+
     def _ended_leases(self) -> list[str]:
-        ledger = self._ledger
-        return [
-            actor for actor, mark in self._lapsed.items() if actor in ledger.holders and mark in ledger.marks_of(actor)
-        ]
+        holders = self._ledger.holders if self._lapsed else {}
+        return [actor for actor, lapse in self._lapsed.items() if actor in holders and self._stands(actor, *lapse)]
 
     async def run_soon(self) -> None:
         """``run`` after a random delay, unless that is scheduled already."""
@@ -171,7 +196,8 @@ class Reclaimer:
         await self._space.confirm("quorum", timeout=RECLAIM_S)
         await self._read_majority()
         if lapsed := self._ended_leases():
-            await exchange(self._context, self._ledger, self._key, lapsed)
+            groups = [self._ledger.grantors_of(holder) for holder in lapsed]
+            await exchange(self._context, self._ledger, self._key, groups, is_majority, lapsed)
         await self._context.progress.wait_until(lambda: not (rivals := self._competing_claims()) or min(rivals) < actor)
         if self._competing_claims():
             self._ledger.claim(False)

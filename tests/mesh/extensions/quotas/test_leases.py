@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from random import Random
 
 import pytest
 
-from gossamer import QuotaExceeded
+from gossamer import Closed, QuotaExceeded
 from gossamer.sim import World
 from gossamer.sim.extensions.agents.checkers import QuotaChecker
 from gossamer.sim.node import SimNode
@@ -73,6 +73,145 @@ def test_a_mesh_without_disks_has_no_leases(world: World) -> None:
     with world.partition([holder], [other]):
         world.run_for(150.0)
         assert (available(world, holder), available(world, other)) == (UNITS, 0)
+
+
+def test_the_share_returns_if_the_worker_is_killed_as_it_arrives(world: World) -> None:
+    (server,), (worker,) = world.spawn(1), world.spawn(1, data=None)
+    world.run_for(3.0)
+    give(world, server, UNITS, 5.0)
+    world.run_in(worker, quota(worker, 5.0).take(UNITS))
+    worker.crash()
+    world.run_for(90.0)
+    assert available(world, server, 5.0) == UNITS
+
+
+def use_up(world: World, host: SimNode) -> int:
+    for used in range(2 * UNITS):
+        try:
+            world.run_in(host, quota(host).take(), 100.0)
+        except QuotaExceeded:
+            return used
+    raise AssertionError("there is no limit")
+
+
+def test_units_are_not_spent_twice_while_the_only_server_is_stopped(world: World) -> None:
+    (server,), worker = worker_with_all_units(world, 1)
+    server.stop()
+    world.run_for(90.0)
+    used = use_up(world, worker)
+    worker.stop()
+    server.restart()
+    world.run_for(90.0)
+    assert used + use_up(world, server) == UNITS
+
+
+def test_a_server_that_restarts_cut_off_reclaims_no_share_in_use(world: World) -> None:
+    (server,), worker = worker_with_all_units(world, 1)
+    server.stop()
+    world.run_for(5.0)  # so the worker sees it leave
+    with world.partition([server], [worker]):
+        server.restart()
+        world.run_for(150.0)
+        assert available(world, server) == 0 or available(world, worker) == 0
+        world.run_for(150.0)
+        assert (available(world, server), available(world, worker)) == (UNITS, 0)
+
+
+def test_a_new_server_reclaims_no_share_that_was_never_leased(world: World) -> None:
+    holder, other = world.spawn(2, data=None)
+    world.run_for(3.0)
+    give(world, holder, UNITS)
+    holder.pause(150.0)
+    world.run_for(10.0)
+    (server,) = world.spawn(1)
+    world.run_for(30.0)
+    assert quota(server).limit == quota(other).limit == UNITS
+    assert available(world, server) == 0
+    world.run_for(90.0)
+    assert available(world, server) == 0
+
+
+def test_retiring_a_stopped_server_frees_the_worker(world: World) -> None:
+    (server,), worker = worker_with_all_units(world, 1)
+    id = server.node.id
+    server.stop()
+    world.run_for(90.0)
+    with pytest.raises(QuotaExceeded, match=f"start '{server.name}', or use `gossamer retire`"):
+        world.run_in(worker, quota(worker).take())
+    worker.node.retire(id)
+    assert use_up(world, worker) == UNITS
+
+
+def test_the_lease_follows_servers_that_stop_one_by_one(world: World) -> None:
+    (last, *others), worker = worker_with_all_units(world, 3)
+    for server in others:
+        server.stop()
+        world.run_for(30.0)
+    world.run_in(worker, quota(worker).take())
+    worker.kill()
+    world.run_for(90.0)
+    assert available(world, last) == UNITS - 1
+
+
+def test_a_refusal_names_the_member_for_which_a_reclaim_waits(world: World) -> None:
+    (server, laptop), worker = worker_with_all_units(world, 2)
+    laptop.crash()
+    worker.kill()
+    world.run_for(90.0)
+    with pytest.raises(QuotaExceeded, match=f"start '{laptop.name}', or use `gossamer retire`") as refusal:
+        world.run_in(server, quota(server).take())
+    assert "secret" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_stops_and_restarts_overdraw_a_quota(seed: int) -> None:
+    rng = Random(seed)
+    with World(seed=seed, skip_idle=True) as world:
+        disks = world.spawn(rng.randint(1, 3))
+        workers = world.spawn(rng.randint(1, 2), data=None)
+        hosts = [*disks, *workers]
+        world.run_for(3.0)
+        limit = 40
+        give(world, workers[0], limit)
+        tokens = QuotaChecker(world, limit)
+
+        async def spend(host: SimNode, units: int) -> None:
+            with suppress(QuotaExceeded, Closed):
+                for _ in range(units):
+                    await quota(host).take()
+                    tokens.take()
+
+        def spend_on(hosts: list[SimNode], units: int) -> None:
+            clients = [world.start_in(host, spend(host, units)) for host in hosts if host.alive]
+            world.run_until(lambda: all(client.done() for client in clients), within=200.0)
+            for client in clients:
+                client.result()
+
+        for _ in range(4):
+            side = rng.sample(hosts, rng.randint(1, len(hosts) - 1))
+            for disk in disks:
+                if disk.alive and rng.random() < 0.5:
+                    disk.stop()
+                    world.run_for(rng.choice([0.1, 25.0]))
+            rest = [host for host in hosts if host not in side]
+            returning = [disk for disk in disks if not disk.alive and rng.random() < 0.5]
+            would_cut = all(any(host.alive or host in returning for host in group) for group in (side, rest))
+            with world.partition(side, rest) if would_cut and rng.random() < 0.8 else nullcontext():
+                for disk in returning:
+                    disk.restart()
+                for _ in range(2):
+                    spend_on(hosts, rng.randint(0, 3))
+                    world.run_for(rng.choice([1.0, 40.0, 75.0]))
+                if (worker := rng.choice(workers)).alive and rng.random() < 0.3:
+                    rng.choice([worker.stop, worker.kill])()
+            world.run_for(rng.uniform(0, 10))
+        for disk in disks:
+            if not disk.alive:
+                disk.restart()
+        world.run_for(100.0)
+        for host in hosts:
+            spend_on([host], limit)  # what was reclaimed wrongly shows only when all is used up
+        assert 0 < tokens.total <= limit
 
 
 @pytest.mark.parametrize("seed", range(3))
