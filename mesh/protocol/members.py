@@ -15,6 +15,7 @@ from operator import attrgetter
 from msgspec import Struct
 
 from gossamer.mesh.base.member_state import MemberState
+from gossamer.mesh.protocol.departures import Departures
 from gossamer.mesh.protocol.record import MemberRecord
 from gossamer.transport.identity import NodeId, fingerprint
 
@@ -73,6 +74,12 @@ class MemberForgotten(Struct, frozen=True):
     member: NodeId
 
 
+class MemberDeparted(Struct, frozen=True):
+    """An event for the stack: ``member``, which is not in the table, is now known to have left."""
+
+    member: NodeId
+
+
 class Member(Struct, eq=False, gc=False):
     """What is known of one member."""
 
@@ -121,7 +128,7 @@ class MemberTable:
     and has no disk. A new neighbour is sent only some former members, so the ``digest`` leaves them all out.
     """
 
-    __slots__ = ("_absent", "_digest", "_members", "_members_max", "changed", "former_raws", "me", "raws")
+    __slots__ = ("_absent", "_digest", "_members", "_members_max", "changed", "departures", "former_raws", "me", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
@@ -131,6 +138,7 @@ class MemberTable:
         self.raws = {me.raw}  # the encoded records of all members, to recognise a duplicate without decoding it
         self.former_raws: set[bytes] = set()  # those of former members
         self.changed = {me.node}  # the members that have changed; the code that mirrors this table clears it
+        self.departures = Departures()  # ``drop`` does not affect them
         self._digest = b""  # empty if it has to be computed again
 
     @property
@@ -194,7 +202,7 @@ class MemberTable:
         """Return the members to send to a new neighbour.
 
         Of the absent members without a disk, only the latest are included, so replaced pods add no cost. A member with
-        a disk is always included: a node that missed that it has left would wait for it for days.
+        a disk is always included: a node that missed that it has left would wait for it for good.
 
         The limit for members that are down is higher than the number of present ones. So a node that joins the minority
         side of a partition learns that it is a minority.
@@ -216,6 +224,8 @@ class MemberTable:
         self.raws.add(record.raw)
         member.record = record
         self.changed.add(record.node)
+        if record.node != self.me:
+            self.departures.note(record)
 
     def is_present(self, node: NodeId) -> bool:
         """Whether ``node`` is known, and alive or suspect."""

@@ -11,6 +11,9 @@ forwards a series of new members at longer intervals, since a message on every l
 
 A former member has left, or is down and has no disk. A new neighbour is sent only some of them. If it then sends
 outdated news about one that was left out, it gets the current state in reply.
+
+The leave of a member with a disk outlasts its place in the table (``departures.py``). It overrides all earlier news,
+and follows the table to each new neighbour.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from gossamer.mesh.base.messages import RECORDS_MAX, LinkMessage, Records, Rumour
+from gossamer.mesh.base.messages import RECORDS_MAX, Departed, LinkMessage, Records, Rumour
+from gossamer.mesh.protocol.departures import FIRST_VERSION
 from gossamer.mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
 from gossamer.mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved, PeerRefused
 from gossamer.mesh.protocol.members import (
@@ -32,6 +36,7 @@ from gossamer.mesh.protocol.members import (
     SUSPECT,
     Member,
     MemberChanged,
+    MemberDeparted,
     MemberForgotten,
     MemberTable,
     State,
@@ -59,7 +64,7 @@ class Accused(Struct, frozen=True):
     member: NodeId
 
 
-RosterEffect: TypeAlias = Effect | MemberChanged | MemberForgotten | Accused
+RosterEffect: TypeAlias = Effect | MemberChanged | MemberDeparted | MemberForgotten | Accused
 
 
 class Roster:
@@ -99,6 +104,7 @@ class Roster:
         # Filters the records in a mesh with invitations. ``Admission.open`` sets it through ``Swim.admit_only``.
         self.admits: Callable[[MemberRecord], bool] | None = None
         self._greeted: dict[NodeId, None] = {}  # new peers whose digest of the table has not arrived yet
+        self._owed: set[NodeId] = set()  # the peers that were sent the table, but not yet the departures
         self._batch: dict[bytes, None] = {}  # the records that wait to be forwarded
         self._held_by: dict[NodeId, set[bytes]] = {}  # those of them that each peer has already
         self._forward_at = 0  # when the batch is due, or else when records were last forwarded
@@ -210,25 +216,44 @@ class Roster:
 
     def lost(self, peer: NodeId) -> None:
         self._greeted.pop(peer, None)
+        self._owed.discard(peer)
 
     def _introduce(self, peer: NodeId) -> list[Effect]:
         if self._batch:
             self._held_by[peer] = set(self._batch)
-        return self._describe(peer, self.table.introduced())
+        self._owed.add(peer)
+        return [*self._describe(peer, self.table.introduced()), *self._send_owed(peer)]
+
+    def _reads_departures(self, peer: NodeId) -> bool:
+        member = self.table.get(peer)
+        return member is not None and member.record.version >= FIRST_VERSION
+
+    def _send_owed(self, peer: NodeId) -> list[Effect]:
+        """Send a new peer the departures that the table lacks, as soon as its record shows that it can read them."""
+        if peer not in self._owed or not self._reads_departures(peer):
+            return []
+        self._owed.remove(peer)
+        raws = [record.raw for record in self.table.departures if record.node not in self.table]
+        return [Send(peer, Departed(raws[at : at + RECORDS_MAX])) for at in range(0, len(raws), RECORDS_MAX)]
 
     def _correct(self, peer: NodeId, held: Iterable[tuple[NodeId, int, State]]) -> list[Effect]:
         """Send ``peer`` the current state of each former member about which its news in ``held`` is outdated."""
-        if len(self.table) <= MEMBERS_FEW:  # the introduction omitted no member
-            return []
+        is_complete = len(self.table) <= MEMBERS_FEW  # the introduction omitted no member of the table
         ended = []
+        out: list[Effect] = []
         for node, incarnation, state in held:
             member = self.table.get(node)
-            if member is None or not member.is_former or (incarnation, state) >= member.rank:
+            if member is None:
+                departure = self.table.departures.get(node)
+                if departure is not None and (incarnation, state) < (departure.incarnation, LEFT):
+                    out.append(Send(peer, Records([departure.raw])))  # every release reads this form
+                continue
+            if is_complete or not member.is_former or (incarnation, state) >= member.rank:
                 continue
             # A revoked member counts as left, but has signed no such record. The peer gets the revocation instead.
             if member.state is DOWN or member.record.left:
                 ended.append(member)
-        return self._describe(peer, ended)
+        return out + self._describe(peer, ended)
 
     def _describe(self, peer: NodeId, members: list[Member]) -> list[Effect]:
         """Send the records of the ``members`` that are alive or have left, and rumours about the others."""
@@ -295,7 +320,7 @@ class Roster:
         member = self.table.get(record.node)
         if member is not None and record.rank < member.record.rank:
             return record  # it is too old to change the table, so its signature does not matter
-        if raw in self.table.raws:
+        if raw in self.table.raws or record == self.table.departures.get(record.node):
             return record  # it was verified when it first arrived
         if not record.is_authentic(self._mesh, self._identity.suite):
             return Emit(PeerMisbehaved(peer, "a member record must be signed by its member"))
@@ -339,7 +364,31 @@ class Roster:
             )
         if fresh:
             out += self._forward(fresh, peer, now, may_wait=may_wait)
-        return out
+        return [*out, *self._send_owed(peer)]
+
+    def on_departed(self, peer: NodeId, records: Iterable[bytes], now: int) -> list[RosterEffect]:
+        """Apply the leaves that ``peer`` remembers, and forward the new ones. They add no member to the table."""
+        departures = self.table.departures
+        out: list[RosterEffect] = []
+        listed: list[bytes] = []
+        fresh: list[bytes] = []
+        for raw in records:
+            record = self._read(peer, raw)
+            if not isinstance(record, MemberRecord):
+                out += [record, CloseLink(peer, "banned")]
+                break
+            if not (record.left and record.durable):
+                continue
+            if record.node in self.table:
+                listed.append(raw)
+            elif departures.is_news(record) and (self.admits is None or self.admits(record)):
+                departures.note(record)
+                fresh.append(raw)
+                out.append(MemberDeparted(record.node))
+        if fresh:
+            readers = filter(self._reads_departures, self.peers)
+            out += [Send(other, Departed(fresh)) for other in readers if other != peer]
+        return out + self.on_records(peer, listed, now)
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:
         """Refuse a running node whose release is too old.
@@ -358,7 +407,7 @@ class Roster:
 
     def _learn(self, record: MemberRecord, state: State, cause: str, now: int) -> list[RosterEffect]:
         """Apply a verified record. The result is empty if it is not admitted or not new."""
-        if self.admits is not None and not self.admits(record):
+        if self.table.departures.overrides(record) or (self.admits is not None and not self.admits(record)):
             return []
         out: list[RosterEffect] = []
         if self.table.is_full() and record.node not in self.table:
@@ -422,6 +471,8 @@ class Roster:
         if record.node != rumour.member or record.incarnation != rumour.incarnation or record.left:
             fault = PeerMisbehaved(peer, "a rumour must match its member record")
             return [Emit(fault), CloseLink(peer, "banned")]
+        if self.table.departures.overrides(record):
+            return [*self._correct(peer, [(record.node, record.incarnation, state)])]
         if record.is_outdated and state.is_present:
             return self._refuse(peer, record, now)
         out = self._learn(record, state, _cause_of(rumour), now)

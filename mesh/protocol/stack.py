@@ -48,7 +48,7 @@ from gossamer.mesh.protocol.effects import (
 from gossamer.mesh.protocol.hyparview import HyParView, HyParViewConfig
 from gossamer.mesh.protocol.local_state import NO_SPACES, LocalState
 from gossamer.mesh.protocol.logs import Logs
-from gossamer.mesh.protocol.members import MemberChanged, MemberForgotten, MemberView
+from gossamer.mesh.protocol.members import MemberChanged, MemberDeparted, MemberForgotten, MemberView
 from gossamer.mesh.protocol.plumtree import Plumtree, PlumtreeConfig
 from gossamer.mesh.protocol.record import Keeping
 from gossamer.mesh.protocol.swim import Event as SwimEvent
@@ -299,6 +299,8 @@ class Stack:
                 self.members_version += 1
                 affects_announcers |= isinstance(effect, MemberChanged) and effect.was is not None
                 out += self.overlay.handle(effect, now)
+            elif effect.__class__ is MemberDeparted:
+                self.members_version += 1  # the spaces may still count it
             else:
                 out.append(effect)  # type: ignore[arg-type]
         if self.members_version != version:

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
 
-from gossamer.mesh.base.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
+from gossamer.mesh.base.messages import Departed, Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
 from gossamer.mesh.protocol.effects import (
     Announce,
     CancelTimer,
@@ -48,6 +48,7 @@ from gossamer.mesh.protocol.members import (
     SUSPECT,
     Member,
     MemberChanged,
+    MemberDeparted,
     MemberForgotten,
     MemberView,
 )
@@ -63,7 +64,7 @@ Event: TypeAlias = (
     Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Expel | Leave
     | Unreachable
 )  # fmt: skip
-SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
+SwimEffect: TypeAlias = Effect | MemberChanged | MemberDeparted | MemberForgotten
 
 TICK = ("swim", "tick")
 # The most frequent effects. ``_process`` passes them on before it tries its slower ``match``.
@@ -113,7 +114,7 @@ class SwimConfig:
             raise ValueError(f"members_max must be at least 2 and tick_ms positive, got {self}")
 
 
-Message: TypeAlias = Probe | ProbeAck | ProbeFor | ProbeVerdict | Records | Rumour
+Message: TypeAlias = Probe | ProbeAck | ProbeFor | ProbeVerdict | Records | Departed | Rumour
 
 
 class Swim:
@@ -250,6 +251,8 @@ class Swim:
             case Records(raws, table):
                 news = self._roster.on_records(peer, raws, now, self.is_busy(now))
                 return self._process(news, now) + self._roster.compare(peer, table)
+            case Departed(raws):
+                return self._process(self._roster.on_departed(peer, raws, now), now)
             case Rumour():
                 return self._on_rumour(peer, message, now)
             case ProbeFor(number, target):

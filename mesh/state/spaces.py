@@ -98,7 +98,9 @@ class Spaces:
             trust=services.trust,
         )
         generations = self._decisions.generations
-        self.quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
+        self.quorum = Quorum(
+            services, is_retired=self._is_removed, recount=self._recount, is_linked=lambda node: node in self._linked
+        )
         self.holders = Holders(services, replicas, self, Directory(self._directory_replica), self.quorum)
         audience = self.holders.audience
 

@@ -19,7 +19,8 @@
                                        (``rejected_writes.py``)
     undone  stream, origin             the document in which such frames were compacted, a large one in pieces
     store   name of a store, key       what an application keeps for itself (``store.py``)
-    counted node                       flags (1 byte), seconds away (5 bytes) and name of a member (``quorum.py``)
+    counted node                       flags (1 byte), seconds away (5 bytes), incarnation (8 bytes, if flagged) and
+                                       name of a member (``quorum.py``)
     former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
     older   b"members"                 a protocol version (2 bytes), and the members with an earlier one (``older.py``)
     absent  node, or b"clock"          left by releases up to 0.8, which timed the absences of writers
@@ -28,6 +29,7 @@
     meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)
     meta    b"rejected", stream        empty; no ``confirm`` has reported the latest rejected writes (``undone.py``)
     meta    b"non-keeper", node        empty; that former member had ``keeper=False`` (``former_disks.py``)
+    meta    b"left", node              the signed record with which a member with a disk has left (``leaves.py``)
     meta    b"receipt/", slot          the result of a client's latest write in that slot (``receipts.py``)
     meta    b"receipts-horizon"        the time of the latest receipt that was removed (``receipts.py``)
     meta    b"unconfirmed", ...        a blob that this node has sent to too few keepers (``blobs/redundancy.py``)

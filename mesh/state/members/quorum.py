@@ -13,12 +13,16 @@ A lease is measured as the absence that this node has seen, in monotonic time, a
 clock ends no lease, and restarts prolong none. For a member that it never met, the node accepts a longer absence from
 reports. A member that no longer counts is remembered for another ``lease_s``, so that a late report cannot make it
 count again.
+
+A leave is remembered for good (``leaves.py``). Incarnations order it against what the disk or a report says: it ends
+the runs up to its own, and no later one. An unknown incarnation, as in the reports and data of 0.8, counts as earlier.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 from functools import lru_cache
+from itertools import chain, repeat
 from typing import Literal, TypeAlias
 
 from msgspec import Struct, structs
@@ -27,6 +31,7 @@ from gossamer.mesh.state.base import records
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.disk.journal import nothing
 from gossamer.mesh.state.members.former_disks import FormerDisks
+from gossamer.mesh.state.members.leaves import Leaves
 from gossamer.mesh.state.members.majority import shortfall
 from gossamer.mesh.state.members.older import OlderMembers
 from gossamer.transport.base import SECOND, KeyRange, Put, Timer
@@ -43,6 +48,7 @@ MET = 2
 WAS_PARTED = 4
 LEFT_UNSEEN = 8
 NON_VOTER = 16
+HAS_INCARNATION = 32  # 8 bytes with it precede the name
 PRESENT = ("alive", "suspect")
 # The state of a member with a disk that left while this node was stopping too. It does not count. But it could hand
 # nothing over to this node, so it is remembered: see ``absences``.
@@ -60,7 +66,7 @@ class MemberStatus(Struct, frozen=True, gc=False):
     # It has a disk, and left while this node was down or isolated. It is remembered, since it may have the only copies.
     has_left_unseen: bool = False
     votes: bool = True  # False with ``keeper=False``
-    incarnation: int | None = None  # of its record in the member table
+    incarnation: int = 0  # the highest that this node knows of; 0 if it knows none
 
     @property
     def is_remembered(self) -> bool:
@@ -73,22 +79,30 @@ class StoredMember(Struct, frozen=True, gc=False):
     bits: int
     away_s: int
     name: str
+    incarnation: int = 0
 
 
 class Quorum:
     """The other members that this node knows or remembers."""
 
     def __init__(
-        self, services: Services, *, is_retired: Callable[[NodeId], bool], recount: Callable[[], None]
+        self,
+        services: Services,
+        *,
+        is_retired: Callable[[NodeId], bool],
+        recount: Callable[[], None],
+        is_linked: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         self._services = services
         self._is_retired = is_retired
+        self._is_linked = is_linked
         self._recount = recount  # called when a lease may have ended
         self._members: dict[NodeId, MemberStatus] = {}
         self._unheard: set[NodeId] = set()  # the subset that is not in the member table
         self._stored: dict[NodeId, StoredMember] = {}
         self.former = FormerDisks(is_retired)
         self._older = OlderMembers(services)
+        self._leaves = Leaves(services)
         self._timer: Timer | None = None
         self._is_closed = False
         self._is_stopping = False
@@ -101,12 +115,15 @@ class Quorum:
         if self._services.restore is not None and self._services.restore.is_copy:
             return  # a copy never meets the mesh, so it must not wait for it
         self.former.load(self._services.storage)
+        self._leaves.load()
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
             bits = value[0]  # format 1 has these alone, and format 3 no name
             away_s = int.from_bytes(value[1:6], "big")
-            self._stored[node] = StoredMember(bits, away_s, value[6:].decode(errors="replace"))
+            name_at = 14 if bits & HAS_INCARNATION else 6
+            incarnation = int.from_bytes(value[6:name_at], "big")
+            self._stored[node] = StoredMember(bits, away_s, value[name_at:].decode(errors="replace"), incarnation)
             if bits & LEFT_UNSEEN:
                 state = "left"
             elif bits & WAS_PARTED:
@@ -121,6 +138,7 @@ class Quorum:
                 met=bool(bits & MET),
                 has_left_unseen=bool(bits & LEFT_UNSEEN),
                 votes=not bits & NON_VOTER,
+                incarnation=incarnation,
             )
             self._unheard.add(node)
         self._older.load([*self._stored, *self.former])
@@ -139,7 +157,14 @@ class Quorum:
             self._unheard.discard(node)
             held = members.pop(node, None)  # it is inserted again, so that the order follows the table
             listed = self._services.network.table.get(node)
-            incarnation = listed.record.incarnation if listed else None
+            incarnation = listed.record.incarnation if listed else 0
+            if held is not None and durable and held.incarnation > incarnation and self._is_outdated(node, state):
+                if state == "left" and self._counts(held):
+                    # It has returned since that leave, and only the disk or a report shows it.
+                    members[node] = structs.replace(held, state="down")
+                    self._unheard.add(node)
+                    continue
+                incarnation = held.incarnation
             if held and held.state == state == "alive" and (held.since_ns, held.incarnation) == (since, incarnation):
                 members[node] = held
                 unchanged.add(node)
@@ -156,9 +181,21 @@ class Quorum:
             was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
             left_unseen = durable and state == "left" and was_unseen
             members[node] = MemberStatus(node, state, durable, since, met, left_unseen, self.votes(node), incarnation)
+        for node in self._unheard:
+            held = members[node]
+            if held.state == "down" and self._leaves.has_ended(node, held.incarnation):
+                now = self._services.env.mono()
+                members[node] = structs.replace(held, state="left", since_ns=now, has_left_unseen=held.durable)
         self._store(unchanged=unchanged)
         self._set_timer()
         return came
+
+    def _is_outdated(self, node: NodeId, state: str) -> bool:
+        """Whether a record of ``node`` with a lower incarnation than a known one is from an earlier run.
+
+        A member that was restored from a backup, or runs 0.8, may start with a lower one than it had.
+        """
+        return not (state in PRESENT and (self._is_linked(node) or self.is_older(node)))
 
     def _away_ns(self, status: MemberStatus) -> int:
         return 0 if _is_present(status) else self._services.env.mono() - status.since_ns
@@ -201,6 +238,7 @@ class Quorum:
                 old is None
                 or old.bits != new.bits
                 or old.name != new.name
+                or old.incarnation != new.incarnation
                 or not 0 <= new.away_s - old.away_s < least_s
             ):
                 self._stored[node], put = _record(node, new)
@@ -219,21 +257,26 @@ class Quorum:
             puts += former_puts
             deletes += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
         puts += self._older.update([*self._stored, *self.former])
+        left, returned = self._leaves.update()
+        puts += left
+        deletes += returned
         if puts or deletes:
             self._services.journal.append(puts, deletes, saved=nothing)
 
     def _to_store(self, status: MemberStatus) -> StoredMember:
         bits = records.DURABLE * status.durable | MET * status.met | WAS_PARTED * (status.state == PARTED)
         bits |= LEFT_UNSEEN * status.has_left_unseen | NON_VOTER * (not status.votes)
+        incarnation = status.incarnation if status.durable else 0  # one without a disk has no later run
+        bits |= HAS_INCARNATION * bool(incarnation)
         away_s = 0
         if status.state not in PRESENT:
             # The absence is capped just above the lease, so an expired member causes no more writes.
             away_s = min(self._away_ns(status), self._lease_ns(status) + SECOND) // SECOND
         member = self._services.network.table.get(status.node) if status.durable else None
         if member is not None:
-            return StoredMember(bits, away_s, member.record.name)
+            return StoredMember(bits, away_s, member.record.name, incarnation)
         old = self._stored.get(status.node)
-        return StoredMember(bits, away_s, "" if old is None else old.name)
+        return StoredMember(bits, away_s, "" if old is None else old.name, incarnation)
 
     def _may_forget(self, status: MemberStatus) -> bool:
         """Whether a member that is not in the member table may be removed from memory and disk."""
@@ -300,23 +343,36 @@ class Quorum:
         return [(bytes(status.node), status.durable, self._away_ns(status) // SECOND) for status in reported]
 
     def learn(
-        self, absent: Iterable[tuple[bytes, bool, int]], non_voters: Iterable[bytes] = (), older: Iterable[bytes] = ()
+        self,
+        absent: Iterable[tuple[bytes, bool, int]],
+        non_voters: Iterable[bytes] = (),
+        older: Iterable[bytes] = (),
+        incarnations: Iterable[int] = (),
     ) -> None:
         """Merge the absent members of a report. No absence becomes shorter by it, so every lease ends eventually."""
         is_news = False
         without_vote = set(non_voters)
         older_keys = set(older)
-        for key, durable, away_s in absent:
+        for (key, durable, away_s), incarnation in zip(absent, chain(incarnations, repeat(0)), strict=False):
             node = NodeId(key)
+            if self._leaves.has_ended(node, incarnation):
+                continue
             since = self._services.env.mono() - away_s * SECOND
             held = self._members.get(node)
             may_have_returned = held is not None and held.has_left_unseen and node in self._unheard
-            if held is not None and held.state != PARTED and not may_have_returned:
+            is_later = held is not None and durable and incarnation > held.incarnation
+            has_returned = held is not None and held.state == "left" and is_later
+            if held is not None and held.state != PARTED and not may_have_returned and not has_returned:
+                if held.state == "down" and is_later:
+                    held = self._members[node] = structs.replace(held, incarnation=incarnation)
+                    is_news = True
                 if held.state == "down" and not held.met and since < held.since_ns:
                     self._members[node] = structs.replace(held, since_ns=since)
                     is_news = True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
-                status = MemberStatus(node, "down", durable, since, votes=key not in without_vote)
+                status = MemberStatus(
+                    node, "down", durable, since, votes=key not in without_vote, incarnation=incarnation
+                )
                 if self._counts(status):
                     self._members[node] = status
                     is_news = True
@@ -358,6 +414,11 @@ class Quorum:
             return member.record.keeping != "no"
         status = self._members.get(node)
         return status is None or status.votes
+
+    def incarnation_of(self, node: NodeId) -> int:
+        """Return the highest known incarnation of another member, or 0."""
+        status = self._members.get(node)
+        return 0 if status is None else status.incarnation
 
     def is_older(self, node: NodeId) -> bool:
         """Whether ``node`` was last known with an earlier version of the protocol."""
@@ -504,7 +565,8 @@ def needed(level: str, others: int) -> int:
 
 @lru_cache(REMEMBERED_MAX)  # saves memory in the simulator, whose nodes then share these objects
 def _record(node: NodeId, stored: StoredMember) -> tuple[StoredMember, Put]:
-    value = bytes((stored.bits,)) + stored.away_s.to_bytes(5, "big") + stored.name.encode()
+    incarnation = stored.incarnation.to_bytes(8, "big") if stored.bits & HAS_INCARNATION else b""
+    value = bytes((stored.bits,)) + stored.away_s.to_bytes(5, "big") + incarnation + stored.name.encode()
     return stored, (records.COUNTED, bytes(node), value)
 
 

@@ -66,7 +66,7 @@ class Reports:
         """Record what ``peer`` has on disk, and which absent members it knows."""
         # An older peer does not report which members are newer than itself.
         older = [key for key, _, _ in report.absent] if self._quorum.is_older(peer) else report.older
-        self._quorum.learn(report.absent, report.non_voters, older)
+        self._quorum.learn(report.absent, report.non_voters, older, report.incarnations)
         known = self._known.setdefault(peer, {})
         now = self._services.env.mono()
         for entry in report.entries:
@@ -277,14 +277,14 @@ class Reports:
         """Send this node's report on ``logs``, which also names the absent members."""
         self._services.reach(peer, Durable(number, [have(log) for log in logs], *self._absent(peer)))
 
-    def _absent(self, peer: NodeId) -> tuple[list[tuple[bytes, bool, int]], list[bytes], list[bytes]]:
+    def _absent(self, peer: NodeId) -> tuple[list[tuple[bytes, bool, int]], list[bytes], list[bytes], list[int]]:
         absent = self._quorum.absent(ENTRIES_MAX)
         non_voters = [key for key, _, _ in absent if not self._quorum.votes(NodeId(key))]
         if self._quorum.is_older(peer):
             # It would take members of its own release for older than itself, and hold features back for them.
-            return absent, non_voters, []
+            return absent, non_voters, [], []
         older = [key for key, _, _ in absent if self._quorum.is_older(NodeId(key))]
-        return absent, non_voters, older
+        return absent, non_voters, older, [self._quorum.incarnation_of(NodeId(key)) for key, _, _ in absent]
 
     def close(self) -> None:
         for poll in list(self._polls.values()):

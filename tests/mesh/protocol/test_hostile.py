@@ -47,6 +47,7 @@ records = st.builds(record_of, st.sampled_from(CAST), st.integers(0, 4), st.bool
 messages = st.one_of(
     st.builds(m.Rumour, keys, numbers, st.booleans(), keys, words, st.just(b"") | records),
     st.builds(m.Records, st.lists(records, max_size=3)),
+    st.builds(m.Departed, st.lists(records, max_size=3)),
     st.builds(m.Probe, numbers),
     st.builds(m.ProbeAck, numbers),
     st.builds(m.ProbeFor, numbers, keys),

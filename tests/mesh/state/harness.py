@@ -13,6 +13,7 @@ from gossamer.mesh.base.messages import BlockRequest, Evidence, LinkMessage, Sna
 from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.base.wire import decode, encode
 from gossamer.mesh.core.snapshot_offers import Messages, SnapshotOffers
+from gossamer.mesh.protocol.departures import Departures
 from gossamer.mesh.protocol.effects import Event, Held, Slot
 from gossamer.mesh.protocol.facts import Fact
 from gossamer.mesh.protocol.record import PROTOCOL_VERSION
@@ -90,6 +91,7 @@ class Members:
     def __init__(self, table: Table) -> None:
         self.is_present = table.peers.__contains__
         self.left_for_good = set
+        self.departures = Departures()
 
     def __iter__(self) -> Iterator[Any]:
         return iter(())
