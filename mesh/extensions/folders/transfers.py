@@ -119,5 +119,6 @@ def _may_start(group: Group, running: Collection[Group], limits: GroupLimits) ->
 
 def _cancel(tasks: Iterable[asyncio.Task[None]]) -> None:
     for task in tasks:
-        if not task.cancel() and not task.cancelled():
-            task.exception()  # so that asyncio does not log it as never retrieved
+        task.cancel()
+        # It may have failed, or still fail while it is being cancelled. asyncio would log that as never retrieved.
+        task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
