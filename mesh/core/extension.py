@@ -7,6 +7,7 @@ A feature that takes its clock, tasks, random numbers and storage from the conte
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -49,6 +50,8 @@ from gossamer.transport.upkeep import skipped_ns
 
 if TYPE_CHECKING:
     from gossamer.mesh.core.node import CoreNode
+
+log = logging.getLogger("gossamer.node")
 
 T = TypeVar("T")
 E = TypeVar("E", bound="Extension")
@@ -485,3 +488,16 @@ def _own(name: str, prefix: str) -> str:
     if not name.startswith(prefix):
         raise ValueError(f"this extension's names must begin with {prefix!r}: write {prefix + name!r}")
     return name
+
+
+def open_extension(extension: Extension, context: Context) -> None:
+    Extension.open(extension, context)  # in case the subclass does not call ``super().open``
+    extension.open(context)
+
+
+def close_extension(extension: Extension) -> None:
+    try:
+        extension.close()
+    except Exception:
+        log.exception("%s.close failed; shutdown continues", type(extension).__name__)
+    Extension.close(extension)
