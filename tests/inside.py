@@ -288,3 +288,8 @@ def running_statements(space: Any) -> int:
 def copy_of_semaphore(lock: Any) -> Any:
     """Open a raw ``_multiprocessing.SemLock`` again, as a child process does."""
     return type(lock)._rebuild(lock.handle, lock.kind, lock.maxvalue, lock.name)
+
+
+def digest_of_catalog(catalog: Any) -> bytes:
+    """What a member sends to fetch the folders that it lacks."""
+    return catalog._digest

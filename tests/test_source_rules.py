@@ -36,7 +36,7 @@ CORES = (
     "transport/base.py", "transport/errors.py", "transport/identity.py", "transport/codec.py", "transport/frame.py",
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
     "transport/address.py", "transport/pairing.py", "transport/discovery/lan_multicast_core.py",
-    "transport/discovery/mdns_core.py", "transport/timeouts.py",
+    "transport/discovery/mdns_core.py", "transport/timeouts.py", "transport/system/user_ids.py",
     "transport/link.py", "transport/bounded_dict.py", "transport/opening.py", "transport/dialing/*",
     "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
@@ -78,7 +78,7 @@ CORES = (
     "mesh/trust/principal.py", "mesh/trust/statements.py",
     "mesh/extensions/agents/cron.py", "mesh/extensions/yjs/wire.py", "mesh/extensions/yjs/presence.py",
     "mesh/base/span_tree.py", "mesh/extensions/records/log.py", "mesh/extensions/records/wire.py",
-    *(f"mesh/extensions/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
+    *(f"mesh/extensions/blobs/{each}.py" for each in ("wire", "log", "chunks", "puts")), "mesh/base/placement.py",
     *(f"mesh/extensions/folders/{each}.py" for each in ("errors", "head", "tree")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     "mesh/state/base/visitors.py", "mesh/state/disk/lost_data.py", "mesh/state/disk/write_limits.py",
@@ -145,7 +145,7 @@ NODE_ITSELF = ("mesh/base", "mesh/core", "mesh/messaging", "mesh/protocol", "mes
 FACADE_ALSO = (
     "mesh.protocol.facts", "mesh.messaging.content.received", "mesh.messaging.topics.subscription", "mesh.state.space",
     "mesh.state.store", "mesh.messaging.content.part", "mesh.messaging.content.spans",
-    "mesh.messaging.topics.pattern",
+    "mesh.messaging.topics.pattern", "mesh.state.base.visitors",
 )  # fmt: skip
 
 

@@ -11,7 +11,8 @@ from contextlib import ExitStack
 import pytest
 
 from gossamer import MembersMissing, Node
-from gossamer.transport.system.socket_users import UNKNOWN, other_user
+from gossamer.transport.system.socket_users import other_user
+from gossamer.transport.system.user_ids import UNKNOWN_USER
 
 NOBODY = 65534
 needs_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
@@ -168,4 +169,4 @@ def test_the_owner_of_a_connection_is_known_until_it_closes(listens, dials):
         assert other_user(*ends) is None
         assert other_user(dialed.getsockname(), dialed.getpeername()) is None
         dialed.close()
-        assert other_user(*ends) == UNKNOWN
+        assert other_user(*ends) == UNKNOWN_USER

@@ -42,7 +42,7 @@ from gossamer.transport.handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_V
 from gossamer.transport.identity import Identity, Mesh, NodeId
 from gossamer.transport.link import EstablishedLink, Traffic
 from gossamer.transport.opening import KeyCheck, Opening, Refusal, assume_unused
-from gossamer.transport.system.socket_users import ROOT, UNKNOWN
+from gossamer.transport.system.user_ids import ROOT_USER, UNKNOWN_USER
 from gossamer.transport.timeouts import GrowingTimeouts
 
 OVERLAY_LINKS_EXTRA = 96  # accepted beyond ``open_links_max``, so that links on demand cannot lock the overlay out
@@ -488,10 +488,10 @@ class Dialer:
         if self._admits_other_users or not isinstance(conduit, HasUser):
             return None
         user = conduit.other_user()
-        if user == UNKNOWN:
+        if user == UNKNOWN_USER:
             return "unknown-user"  # it has probably just closed the connection, so a retry may succeed
         # Root can read the data directory anyway, and a client has no data that could merge.
-        if user is None or (user == ROOT and proven.version == CLIENT_VERSION):
+        if user is None or (user == ROOT_USER and proven.version == CLIENT_VERSION):
             return None
         return OtherUser.reason
 

@@ -11,8 +11,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-ROOT = 0
-UNKNOWN = -1
+from gossamer.transport.system.user_ids import UNKNOWN_USER
+
 READS_MAX = 3  # the kernel's table may skip a row while other sockets open and close
 
 _TABLES = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
@@ -23,13 +23,13 @@ _MAPPED = bytes(10) + b"\xff\xff"  # the prefix of an IPv4 address in an IPv6 so
 def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int | None:
     """Return the owner of the socket at ``peer`` that is connected to ``own``, unless that is this process's user.
 
-    Returns ``UNKNOWN`` if the system lists its sockets, but not that one. Returns None for a peer on another machine,
-    and if the system has no such list.
+    Returns ``UNKNOWN_USER`` if the system lists its sockets, but not that one. Returns None for a peer on another
+    machine, and if the system has no such list.
     """
     if sys.platform != "linux":
         return None
     if own is None or peer is None:
-        return UNKNOWN
+        return UNKNOWN_USER
     own_host = _packed(own[0])
     peer_host = _packed(peer[0])
     if peer_host != own_host and not ipaddress.ip_address(peer_host).is_loopback:
@@ -49,8 +49,8 @@ def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int
         except (FileNotFoundError, PermissionError):  # without IPv6, or in a sandbox that hides /proc
             continue
         except OSError:  # as when no file descriptor is free, which must not admit anyone
-            return UNKNOWN
-    return UNKNOWN if has_rows else None
+            return UNKNOWN_USER
+    return UNKNOWN_USER if has_rows else None
 
 
 def _packed(host: str) -> bytes:

@@ -8,6 +8,7 @@ from gossamer.mesh.extensions.folders.extension import FoldersExtension
 from gossamer.mesh.extensions.folders.head import Head
 from gossamer.mesh.extensions.folders.push import delete
 from gossamer.sim import SimNode, World
+from tests import inside
 from tests.mesh.extensions.folders.support import pull, push
 
 
@@ -51,7 +52,7 @@ def test_a_fetch_skips_the_deletes_that_a_member_has(world: World) -> None:
     (only,) = world.spawn(1)
     catalog = FoldersExtension.of(only.node).catalog
     world.run_in(only, delete_many(only, 200))
-    before = catalog._digest
+    before = inside.digest_of_catalog(catalog)
     head = Head("last", 1, "", 0, 0, 0, bytes(only.node.id), only.name)
     world.run_in(only, catalog.publish(head.sign(catalog.context.identity, catalog.context.mesh)))
 
