@@ -184,18 +184,16 @@ def test_an_early_give_back_does_not_undo_a_later_take(caplog: pytest.LogCapture
 
 @pytest.mark.parametrize("how", [{"open": True}, {"secret": "correct horse battery staple"}], ids=["open", "secret"])
 @pytest.mark.parametrize(
-    ("runs", "warned_at"),
+    ("runs", "delivered"),
     [
-        ("write write write write write", [3]),
-        ("read read write read read write", [5]),
-        ("read read read read", []),
-        ("write write ready write write", []),
-        ("alone alone alone alone", []),
+        ("write write write write write", 5),
+        ("read read write read read write", 2),
+        ("read read read read", 0),
+        ("write write ready write write", 5),
+        ("alone alone alone alone", 0),
     ],
 )
-def test_a_short_script_with_a_disk_delivers_its_writes_or_warns_once(
-    runs: str, warned_at: list[int], how: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_short_script_with_a_disk_delivers_its_writes(runs: str, delivered: int, how: dict[str, Any]) -> None:
     async def serve() -> None:
         async with Node("server", data="server", **how) as node:
             servers.append(node)
@@ -211,16 +209,12 @@ def test_a_short_script_with_a_disk_delivers_its_writes_or_warns_once(
         return asyncio.get_running_loop().time() - began
 
     servers: list[Node] = []
-    warned = []
     with World(seed=1) as world:
         world.host("server", serve)
         host = world.host("laptop")
         world.run_for(5)
-        for number, run in enumerate(runs.split(), 1):
-            caplog.clear()
+        for run in runs.split():
             took_s = world.run_in(host, script(run))
             assert took_s < DISCOVERY_S / 2 or "ready" in runs
             world.run_for(60)
-            warned += [number] * caplog.text.count("node.space().ready()")
-        assert servers[0].counter("n").value == (5 if "ready" in runs else 0)
-    assert warned == warned_at
+        assert servers[0].counter("n").value == delivered

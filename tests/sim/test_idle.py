@@ -224,7 +224,7 @@ def test_deadlines_about_a_member_that_is_off_are_kept() -> None:
         world.run_for(5)
         world.run(first.node.send(off.name, "hello", durable=True, ttl=DAY))
         assert world.run_until(first.node.dead_letters, within=30 * DAY) == pytest.approx(DAY, abs=6)
-        world.run_until(lambda: off.name not in {member.name for member in second.node.members()}, within=30 * DAY)
+        world.run_until(lambda: len(second.inside.stack.members()) == 2, within=30 * DAY)
         assert world.now == pytest.approx(7 * DAY, abs=15)
 
 

@@ -158,7 +158,7 @@ def test_a_node_keeps_its_data_directory_when_another_process_ends():
         worker = web.spawn(partial(count, "two"))
         worker.kill()
         worker.restart()
-        world.run_for(10)
+        world.run_for(11)  # a first write waits a second for members
         web.crash()
         web.restart()
         assert min(program.node.counter("ticks").value for program in (web, worker)) >= 10

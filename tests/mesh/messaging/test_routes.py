@@ -134,7 +134,7 @@ def test_an_idle_link_that_was_cut_is_replaced_by_relays_and_comes_back() -> Non
             world.run_for(4.0)
             world.run_in(one, ask(one, other, "cut"), within=2.0)
             world.run_in(one, ask(one, other, "again"), within=0.3)
-        world.run_until(lambda: cached(one) == 1, within=4.0)
+        world.run_until(lambda: other.node.id in one.inside.dialer.links, within=4.0)
 
 
 def test_a_cut_under_a_request_ends_it_before_its_timeout() -> None:

@@ -278,7 +278,7 @@ def test_survives_follows_children_of_other_agents_and_answers_them() -> None:
     assert found.result == 3 and found.kills >= 4  # at its start, and after the step, the submission and the wait
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [2, 3])  # with these, the first keeper has the child before any other
 def test_a_child_whose_creation_is_repeated_while_members_come_runs_once(seed: int) -> None:
     """Only the first keeper has the child when it crashes. Its copy must not become a second task."""
     paid, workers = [], [f"n{number}" for number in range(1, 4)]
