@@ -225,17 +225,21 @@ def test_an_outsider_neither_sees_nor_commands_what_is_private() -> None:
         assert ask(world, team.ann, "route-dismiss", "ben", route="review")
 
 
-def test_a_delay_of_clean_up_names_only_the_spaces_that_the_caller_can_list() -> None:
-    with World(seed=1, invited=True) as world:
-        team = Team(world)
-        team.on(team.ben, lambda node: node.add(Agent("clerk")))
-        team.on(team.ben, lambda node: node.namespace(HR).space("layoffs").counter("n").increment(), then_s=3)
-        team.ben.kill()
-        world.run_for(15)
-        inside, outside = (str(ask(world, team.ann, "findings", caller)) for caller in ("ann", "out"))
-        assert "ben delays" in outside and "layoffs" not in outside
-        assert "layoffs" in inside and "mesh.providers" not in inside
-        assert "for good" in inside
+def test_only_a_lost_member_without_a_disk_delays_the_clean_up() -> None:
+    with World(seed=1) as world:
+        ann, server = world.spawn(names=["ann", "server"])
+        (ben,) = world.spawn(names=["ben"], data=None)
+        for member in (server, ben):
+            member.node.add(Agent("clerk"))
+            member.node.space("orders").counter("n").increment()
+        world.run_for(5)
+        server.kill()
+        ben.kill()
+        world.run_for(90)
+        delays = [row for row in ann.node.explain() if row["kind"] == "cleanup"]
+        assert [(row["name"], row["spaces"]) for row in delays] == [("ben", ["orders"])]
+        findings = str(ask(world, ann, "findings", "ann"))
+        assert "ben delays the clean-up of 'orders'" in findings and "for good" in findings
 
 
 def test_a_schedule_shows_its_runs_and_that_no_node_offers_it(world: World, typed: Any) -> None:

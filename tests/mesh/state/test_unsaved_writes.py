@@ -11,7 +11,7 @@ def test_a_repair_omits_own_writes_that_are_not_on_disk() -> None:
             world.run_for(10.0)
             writer.node.counter("n").increment()
             world.run(writer.node.space().flush())
-            writer.slow_disk(60.0)
+            writer.slow_disk(1e6)  # the delay is random, with this mean
             writer.node.counter("n").increment()
             world.run_for(0.5)
         world.run_for(30.0)
