@@ -109,11 +109,10 @@ def test_no_request_is_lost_while_links_are_released_evicted_and_refused(seed: i
         ask_while_nodes_join(seed, limits, isolated)
     except NodeFailed as failure:
         if isolated and isinstance(failure.__cause__, NotReached | AnswerLost):
-            pytest.xfail(ISOLATED)  # about one seed in a hundred; the next test keeps this fault in view
+            pytest.xfail(ISOLATED)  # rare, and no known seed shows it
         raise
 
 
-@pytest.mark.xfail(strict=True, raises=NodeFailed, reason=ISOLATED)
 def test_no_request_fails_just_after_two_nodes_have_joined() -> None:
     ask_while_nodes_join(305700, FIVE_OPEN, set())
 
