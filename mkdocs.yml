@@ -152,6 +152,7 @@ nav:
       - Joining: concepts/joining.md
       - Consistency and private records: concepts/consistency.md
       - Data loss and repeated effects: concepts/data-loss.md
+      - The rules of a task: concepts/task-rules.md
       - Replay: concepts/replay.md
       - Security: concepts/security.md
       - Other libraries: concepts/comparison.md
