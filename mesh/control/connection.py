@@ -235,14 +235,15 @@ def is_running(data: Path) -> bool:
     return True
 
 
-def running(mesh: str | None = None) -> list[dict[str, Any]]:
+def running(mesh: str | None = None, *, among: list[Path] | None = None) -> list[dict[str, Any]]:
     """Return the status of each of this user's running nodes; with ``mesh``, only those of that mesh.
 
+    ``among`` are the data directories to try, instead of the usual ones.
     Raises ``Unanswered`` or ``OutdatedNode`` if the only nodes that were found give no status.
     """
     found = []
     failure: ControlError | None = None
-    for data in data_directories.data_directories():
+    for data in data_directories.data_directories() if among is None else among:
         try:
             with Client(data) as client:
                 status = client.ask("status", wait=5.0)
@@ -276,6 +277,15 @@ def connect(
             if (status := client.ask("status", wait=5.0)).get("revoked"):
                 warn(f"{status['name']} was revoked, so its data is out of date", "use another node of the mesh")
     return client
+
+
+def connect_relocated(node: Path | None, mesh: str | None, absent: NoNode) -> Client:
+    """Connect to a node that runs with an ``XDG_STATE_HOME`` which this process lacks. Raises ``absent`` for none."""
+    found = running(mesh, among=data_directories.relocated_directories())
+    named = [status for status in found if node is None or status["name"] == str(node)]
+    if not named:
+        raise absent
+    return _only(_without_paired_members(named))
 
 
 def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:

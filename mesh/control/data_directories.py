@@ -18,6 +18,7 @@ START_LOCK = "start.lock"  # held while the node of a shared directory starts
 PAIRED_MEMBERS = "paired"  # in the directory of the machine's node: the directories of members with ``--paired``
 _LINKS_MAX = 2  # from the folder of a crew to its first node, and from there to a spare folder
 _RUNNING = ".running"  # links to data directories elsewhere, so that a command finds their nodes too
+_RELOCATED = ".relocated"  # in the platform's state folder: links to the nodes that run with another XDG_STATE_HOME
 _SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")
 
 
@@ -27,9 +28,13 @@ def state_folder() -> Path:
     if chosen.is_absolute():  # the specification forbids a relative one: it would depend on the working directory
         return chosen / "gossamer"
     try:
-        return state_home() / "gossamer"
+        return _platform_folder()
     except RuntimeError:
         raise ControlError("this user has no home folder to keep nodes in", "set HOME, or use --data DIR") from None
+
+
+def _platform_folder() -> Path:
+    return state_home() / "gossamer"
 
 
 def data_directory(mesh: str, name: str) -> Path:
@@ -112,22 +117,28 @@ def _is_locked(path: Path) -> bool:
 
 def announce(data: Path) -> Path | None:
     """Register a data directory other than a default one. Returns the link, to be removed when the node stops."""
+    resolved = data.resolve()
+    # Both links are only a convenience: --data still finds the node.
+    with suppress(OSError, ControlError, RuntimeError):
+        if state_folder() != _platform_folder():
+            _link_to(resolved, _platform_folder() / _RELOCATED)
+    with suppress(OSError, ControlError):
+        if not is_default_directory(resolved):
+            return _link_to(resolved, state_folder() / _RUNNING)
+    return None
+
+
+def _link_to(data: Path, folder: Path) -> Path:
+    """Add this process's link to ``folder``, and remove those of processes that have ended."""
     from gossamer.transport.system.processes import is_running
 
-    resolved = data.resolve()
-    try:
-        folder = state_folder()
-        if is_default_directory(resolved):
-            return None
-        link = folder / _RUNNING / str(os.getpid())
-        make_private_folder(link.parent)
-        for other in link.parent.iterdir():
-            if other.name.isdigit() and not is_running(int(other.name)):
-                other.unlink(missing_ok=True)  # a leftover of a node that was killed
-        link.unlink(missing_ok=True)
-        make_link(link, resolved)
-    except (OSError, ControlError):
-        return None  # only a convenience: --data still finds the node
+    make_private_folder(folder)
+    for other in folder.iterdir():
+        if other.name.isdigit() and not is_running(int(other.name)):
+            other.unlink(missing_ok=True)
+    link = folder / str(os.getpid())
+    link.unlink(missing_ok=True)
+    make_link(link, data)
     return link
 
 
@@ -136,7 +147,7 @@ def used_directories(mesh: str | None = None) -> list[Path]:
     from gossamer.transport.keyfile import KEY_FILE
 
     found = (key.parent for key in _find(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
-    return sorted(data for data in found if data.parent.name != _RUNNING)
+    return sorted(data for data in found if data.parent.name not in (_RUNNING, _RELOCATED))
 
 
 def stopped_directory(node: Path, mesh: str | None, absent: NoNode) -> Path:
@@ -154,13 +165,24 @@ def stopped_directory(node: Path, mesh: str | None, absent: NoNode) -> Path:
 
 def data_directories() -> list[Path]:
     """Data directories where a node may run: those with a control socket, running or left over. In order of path."""
-    found = {path.parent for path in _find(f"*/*/{SOCKET}")}
-    for link in _find(f"{_RUNNING}/*"):
+    found = {path.parent for path in _find(f"*/*/{SOCKET}") if path.parent.parent.name != _RELOCATED}
+    return sorted({data.resolve() for data in (*found, *_linked(_RUNNING))})
+
+
+def relocated_directories() -> list[Path]:
+    """Like ``data_directories``, for the nodes that run with an ``XDG_STATE_HOME`` which this process lacks.
+
+    Ordinary commands leave them alone, since that variable also keeps the nodes of tests apart.
+    """
+    return sorted({data.resolve() for data in _linked(_RELOCATED)})
+
+
+def _linked(folder: str) -> Iterator[Path]:
+    for link in _find(f"{folder}/*"):
         with suppress(OSError):  # its node has just stopped
             data = follow_link(link)
             if (data / SOCKET).exists():
-                found.add(data)
-    return sorted({data.resolve() for data in found})
+                yield data
 
 
 def _find(pattern: str) -> list[Path]:

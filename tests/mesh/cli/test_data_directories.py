@@ -88,3 +88,20 @@ def test_announcements_of_dead_nodes_go(monkeypatch: pytest.MonkeyPatch, tmp_pat
     old.symlink_to(tmp_path)
     assert data_directories.announce(tmp_path / "elsewhere") is not None
     assert not old.is_symlink()
+
+
+def test_a_node_with_another_state_folder_is_found_only_on_request(monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("LOCALAPPDATA", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    data = data_directories.data_directory("lab", "ann")
+    data.mkdir(parents=True)
+    (data / data_directories.SOCKET).touch()
+    data_directories.announce(data)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state of a test"))
+    assert data_directories.relocated_directories() == []
+    monkeypatch.delenv("XDG_STATE_HOME")
+    assert data_directories.relocated_directories() == [data]
+    assert data_directories.data_directories() == []
+    (data / data_directories.SOCKET).unlink()
+    assert data_directories.relocated_directories() == []

@@ -9,7 +9,7 @@ import click
 
 from gossamer.mesh.cli.input.options import PathName, client_of, command
 from gossamer.mesh.cli.output.printer import complain
-from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.errors import ControlError, NoNode
 
 
 @command()
@@ -26,7 +26,13 @@ def mcp(namespace: str, data: Path | None, mesh: str | None) -> None:
     """
     import asyncio
 
-    with client_of(data, mesh) as client:
+    from gossamer.mesh.control.connection import connect_relocated
+
+    try:
+        client = client_of(data, mesh)
+    except NoNode as absent:  # MCP clients pass on only a few variables, and XDG_STATE_HOME is not among them
+        client = connect_relocated(data, mesh, absent)
+    with client:
         folder = client.data
     asyncio.run(serve_stdio(folder, namespace))
 
