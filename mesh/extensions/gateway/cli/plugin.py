@@ -58,7 +58,7 @@ class GatewayPlugin(Plugin):
         _detail("--no-auth", is_flag=True, help="Let remote clients in without authentication."),
         _detail(
             "--host", "hosts", metavar="NAME", multiple=True,
-            help="An extra host name that gateways without tokens accept. May be repeated.",
+            help="An extra host name that gateways with --no-auth accept. May be repeated.",
         ),
         _detail(
             "--public-url", metavar="URL", default=None,

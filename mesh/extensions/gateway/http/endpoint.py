@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import replace
 from os import PathLike
@@ -33,17 +33,18 @@ class Endpoint(ABC):
     """The base class of gateways. ``async with A2AGateway(node, "127.0.0.1:8080") as gateway`` serves for the block.
 
     - ``tokens``: the path of a token file (``Tokens.read``), a mapping from token to ``Caller``, or your own
-      ``Callers``. Without tokens or client certificates, the gateway may listen only on loopback.
-    - ``no_auth``: allow other addresses without authentication. Every client that reaches them is admitted.
+      ``Callers``. Without tokens or client certificates, the gateway may listen only on loopback, and may have no
+      ``hosts``, ``public_url`` or ``proxies``, since those bring clients from other machines.
+    - ``no_auth``: allow all that without authentication. Every client that reaches the gateway is admitted.
     - ``tls``: the server certificate, and the authorities whose client certificates count like tokens.
-    - ``hosts``: further host names that a gateway without tokens accepts in requests.
+    - ``hosts``: further host names that a gateway with ``no_auth`` accepts in requests.
     - ``public_url``: the URL at which clients reach the gateway through a proxy, such as ``https://example.com/team``.
       Without it, each request's ``Host`` and ``X-Forwarded-`` headers give that address.
     - ``proxies``: the IP addresses and networks whose ``X-Forwarded-`` headers count, besides loopback.
     - ``limits``: limits on the size, rate and number of requests.
     - ``outbound``: the addresses that the gateway may connect to on behalf of a client.
 
-    Raises ``ValueError`` for an address that needs tokens, and ``OSError`` if it cannot listen.
+    Raises ``ValueError`` for an address or option that needs tokens, and ``OSError`` if it cannot listen.
 
     ``Agent(callers=[…])`` treats a client like the gateway's node, and does not limit tasks. A gateway on a node
     without agents reaches all agents.
@@ -64,9 +65,13 @@ class Endpoint(ABC):
         self._node = node
         self._address = read_address(address)
         self._tls = tls
-        self._admission = Admission(callers_of(tokens, self._address, no_auth=no_auth, tls=tls), limits)
+        hosts = _several(hosts)
+        proxies = _several(proxies)
+        routes = (*hosts, *proxies) if public_url is None else (public_url,)
+        callers = callers_of(tokens, self._address, no_auth=no_auth, tls=tls, through=routes)
+        self._admission = Admission(callers, limits)
         host = split_address(self._address)[0]
-        self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *_several(hosts))
+        self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *hosts)
         self._outbound = outbound or Outbound()
         self._opened: AsyncExitStack | None = None
         self.address = ""  # set once it listens
@@ -74,7 +79,7 @@ class Endpoint(ABC):
         fixed = None if public_url is None else PublicAddress.parse(public_url)
         if fixed is not None:  # it may be given with ``/mcp`` or without
             fixed = replace(fixed, prefix=fixed.prefix.removesuffix(self._resource))
-        self._proxies = Proxies(_several(proxies), fixed)
+        self._proxies = Proxies(proxies, fixed)
 
     @property
     def is_known(self) -> bool:
@@ -125,15 +130,15 @@ class Endpoint(ABC):
             await self._opened.aclose()
 
 
-def _several(given: Iterable[str]) -> Iterable[str]:
-    return (given,) if isinstance(given, str) else given
+def _several(given: Iterable[str]) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else tuple(given)
 
 
 def callers_of(
     tokens: str | PathLike[str] | Mapping[str, Caller] | Callers | None, address: str, *, no_auth: bool,
-    tls: Tls | None = None,
+    tls: Tls | None = None, through: Sequence[str] = (),
 ) -> Callers:  # fmt: skip
-    """Return the authentication for ``address``.
+    """Return the authentication for ``address``, which clients also reach ``through`` these URLs, hosts or proxies.
 
     Raises ``ValueError`` if other machines could call without credentials, unless ``no_auth`` allows that.
     """
@@ -147,11 +152,12 @@ def callers_of(
         if no_auth:
             raise ValueError("client certificates and no_auth cannot be combined")
         return Certificates()
-    if not is_loopback(address):
+    if through or not is_loopback(address):
+        route = f" through {through[0]}" if through else ""
         if not no_auth:
             raise ValueError(
-                f"{address} can be reached from other machines: give tokens or client certificates, or pass "
+                f"{address} can be reached from other machines{route}: give tokens or client certificates, or pass "
                 "no_auth=True"
             )
-        log.warning("anyone who can reach %s can call the agents of this mesh", address)
+        log.warning("anyone who can reach %s%s can call the agents of this mesh", address, route)
     return Anyone()

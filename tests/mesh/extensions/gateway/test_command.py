@@ -18,9 +18,12 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 import httpx
 from a2a.client import ClientConfig, create_client
 
+from gossamer import Node
+from gossamer.a2a import A2AGateway
 from gossamer.mesh.control.errors import Misused
 from gossamer.mesh.extensions.gateway.cli.endpoints import Gateways, prepare
 from gossamer.mesh.extensions.gateway.cli.member import main
+from gossamer.mesh.extensions.http.callers import Caller
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer, home
 from tests.mesh.extensions.a2a.test_a2a import answers, message
@@ -71,7 +74,8 @@ async def test_a_gateway_joins_as_the_node_beside_it_did(home: dict[str, str], t
         ids = []
         for public in ("http://inner.example", "https://mesh.example:8443/team"):
             proxied = ("--public-url", public, "--proxy", "10.0.0.0/8") if "team" in public else ()
-            with running(home, "gateway", "--a2a", "127.0.0.1:0", "--host", "inner.example", *proxied) as ready:
+            named = ("--host", "inner.example", "--no-auth")
+            with running(home, "gateway", "--a2a", "127.0.0.1:0", *named, *proxied) as ready:
                 ids.append(ready["id"])
                 assert (ready["name"], ready["mesh"]) == ("ann-gateway", "m")
                 if not proxied:
@@ -117,3 +121,17 @@ def test_what_a_gateway_cannot_do_is_said_at_once(tmp_path: Path) -> None:
     with pytest.raises(Misused, match="cannot be combined"):
         _ = Gateways(a2a="127.0.0.1:0", oidc="https://login.example.com", tokens=tmp_path / "tokens").callers
     assert Gateways(a2a="127.0.0.1:0", oidc="https://login.example.com").callers.scheme == "bearer"
+
+
+@pytest.mark.parametrize(
+    "route", [{"public_url": "https://agents.example"}, {"hosts": ("agents.example",)}, {"proxies": ("10.0.0.9",)}]
+)
+async def test_a_gateway_that_other_machines_reach_through_a_proxy_needs_authentication(route: dict[str, Any]) -> None:
+    node = Node("office", listen="127.0.0.1:0", discovery=False)
+    with pytest.raises(ValueError, match=r"other machines through .*no_auth=True"):
+        A2AGateway(node, **route)
+    with pytest.raises(Misused, match="give --tokens, --oidc or --client-ca, or pass --no-auth"):
+        async with prepare(Gateways(a2a="127.0.0.1:0", **route))(node):
+            pass
+    assert not A2AGateway(node, no_auth=True, **route).is_known
+    assert A2AGateway(node, tokens={"a" * 20: Caller("ada")}, **route).is_known
