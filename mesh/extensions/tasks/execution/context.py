@@ -125,8 +125,7 @@ class TaskContext(BaseTaskContext, Steps):
 
         - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
         - ``retry_for``: try again until this many seconds after the first try began, also across restarts. The task's
-          ``retries`` do not apply then. If you pass ``retries`` too, the first limit counts. The period ends early if
-          three tries in a row meet the ``Fatal`` of a capability, and all its providers have raised it.
+          ``retries`` do not apply then. If you pass ``retries`` too, the first limit counts.
         - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
         - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
           A longer one stays as it is. A step that raises ``RetryAfter`` sets its next pause itself.

@@ -339,10 +339,13 @@ class Errors:
 
 
 def requested_pause_s(error: BaseException) -> float | None:
-    """Return the pause of a ``RetryAfter`` or of rate-limited providers, or the longest in a group of errors."""
+    """Return the pause of a ``RetryAfter`` or of rate-limited providers, or the longest in a group of errors.
+
+    A pause of zero, or until a time that has passed, counts as none. It would switch the backoff off.
+    """
     parts = error_texts.leaves(error)
     pauses = (part.seconds if isinstance(part, RetryAfter) else rate_limit_s(part) for part in parts)
-    return max((pause_s for pause_s in pauses if pause_s is not None), default=None)
+    return max((pause_s for pause_s in pauses if pause_s), default=None)
 
 
 def _chain_ids(error: BaseException) -> set[int]:

@@ -15,10 +15,7 @@ from typing import Any
 from msgspec import Raw
 
 from gossamer.crdt.typed.hints import Unresolved
-from gossamer.mesh.base.error_texts import leaves
-from gossamer.mesh.base.errors import HandlerFailed
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.base.retry_hints import is_fatal
 from gossamer.mesh.core.function_threads import call_as_simulated_process
 from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
@@ -28,7 +25,7 @@ from gossamer.mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MA
 from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
 from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
-from gossamer.mesh.extensions.tasks.execution.step_options import Policy, is_excused
+from gossamer.mesh.extensions.tasks.execution.step_options import Policy
 from gossamer.mesh.extensions.tasks.execution.step_process import StepProcess, pack
 from gossamer.mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from gossamer.mesh.extensions.tasks.journal import failures, values
@@ -120,7 +117,6 @@ class Step:
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
-        self._declined_by: frozenset[tuple[object, str]] = frozenset()  # see ``CurrentTry``
         self._last_try: CurrentTry | None = None
         self._note = ""  # for ``Uncertain``
         self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
@@ -194,8 +190,6 @@ class Step:
         loop = asyncio.get_running_loop()
         began = loop.time()
         failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
-        fatal_tries = 0 if last_try is None else last_try.fatal_tries
-        restarts_period = last_try is not None and last_try.restarts_period
         if last_try is not None:
             now_ms = await attempt.own.clock.now_ms(first_ms, attempt.status.id)
             began = loop.time() - max(0, now_ms - first_ms) / 1000
@@ -212,45 +206,29 @@ class Step:
                 # Another node may have taken over unnoticed. An empty write proves that the majority follows this one.
                 await attempt.write(operation, None)
                 await attempt.safe_point(operation)
-            if restarts_period:
-                began = loop.time()
             await self._try()
             attempt.cleanup.on_try_ended()
             error = self._error
             if error is None:
                 return await self._record()
-            # After any other error there may be a provider that will recover.
-            fatal_tries = fatal_tries + 1 if is_fatal(error) else 0
-            restarts_period = is_excused(error, failed, attempt.retries)
-            elapsed_s = 0.0 if restarts_period else loop.time() - began
-            # So may one that has not been asked yet.
-            assert self._last_try is not None
-            final_tries = fatal_tries if self._last_try.replaceable.isdisjoint(_failed_handlers(error)) else 0
-            pause_s = self._policy.pause_s(
-                error, failed, attempt.retries, elapsed_s, attempt.own.rng, fatal_tries=final_tries
-            )
+            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
             if pause_s is None:
                 return await self._record()
             failed += 1
-            self._note_providers(error)
-            await self._record_failed_try(error, pause_s, fatal_tries=fatal_tries, restarts_period=restarts_period)
+            await self._record_failed_try(error, pause_s)
             await self._end_calls(error)
             attempt.calls.replay_check.expect_again(operation.names)
             attempt.calls.names.release(operation)
             # The limit has to last as long as this pause, or new tasks would use up the service before the next try.
-            attempt.own.obey_rate_limit(error)
+            self._share_rate_limit(error)
             await self._pause(pause_s)
 
-    def _note_providers(self, error: Exception) -> None:
-        """Send the next try to another provider, so that the ``Fatal`` of a single one cannot end the period."""
-        if is_fatal(error) and self._policy.retry_for_s is not None and self._policy.retries is None:
-            self._declined_by |= _failed_handlers(error)
-        else:
-            self._declined_by = frozenset()
+    def _share_rate_limit(self, error: Exception) -> None:
+        """Hold back the other tasks, but only for the first try: this request itself may be what exceeds the limit."""
+        if self._last_try is not None and not self._last_try.is_retry:
+            self._attempt.own.obey_rate_limit(error)
 
-    async def _record_failed_try(
-        self, error: Exception, pause_s: float, *, fatal_tries: int, restarts_period: bool
-    ) -> None:
+    async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
         # Another node may continue from these times, so a wrong clock here must not enter them.
@@ -263,8 +241,6 @@ class Step:
             at_ms=self._began_ms + offset_ms,
             duration_ms=self._duration_ms,
             pause_ms=round(pause_s * 1000),
-            fatal_tries=fatal_tries,
-            restarts_period=restarts_period,
         )
         await self._attempt.written(self._operation, own.write(entry))
 
@@ -426,7 +402,7 @@ class Step:
             self._encode(value)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
-            attempt.own.obey_rate_limit(error)
+            self._share_rate_limit(error)
             attempt.clear_timeout(operation.inner_order, error)
             if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
                 self._stale_cancels = task.cancelling()
@@ -462,7 +438,6 @@ class Step:
             # The timeout of an enclosing step waits for a ``once``.
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
-            declined_by=self._declined_by,
             on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._sites else None,
         )
 
@@ -620,10 +595,6 @@ def _on_all_refused(reference: weakref.ref[Step]) -> None:
     step = reference()
     if step is not None and step.should_withdraw():
         raise _Withdrawn
-
-
-def _failed_handlers(error: Exception) -> set[tuple[object, str]]:
-    return {(part.node, part.request) for part in leaves(error) if isinstance(part, HandlerFailed)}
 
 
 def _on_provider_wait(reference: weakref.ref[RunningAttempt], step: str, seconds: float) -> None:

@@ -11,9 +11,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from gossamer.mesh.base import error_texts
 from gossamer.mesh.base.durations import positive_seconds, seconds, to_seconds
-from gossamer.mesh.base.retry_hints import rate_limit_s
-from gossamer.mesh.extensions.agents.errors import ProvidersBusy
-from gossamer.mesh.extensions.agents.task_function import RETRIES
+from gossamer.mesh.base.retry_hints import is_fatal
 from gossamer.mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
 from gossamer.transport.backoff import pause_after
 
@@ -37,12 +35,11 @@ class Policy:
     retry_for_s: float | None = None
 
     def pause_s(
-        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random, *, fatal_tries: int
+        self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random
     ) -> float | None:
         """Return the pause after ``error``, or None if no try follows.
 
-        ``failed`` tries have failed before it, and the period began ``elapsed_s`` ago. The last ``fatal_tries``,
-        including this one, have met the ``Fatal`` of a capability.
+        ``failed`` tries have failed before it, and the period began ``elapsed_s`` ago.
         """
         default_retries = task_retries if self.retry_for_s is None else inf
         retries = default_retries if self.retries is None else self.retries
@@ -50,10 +47,7 @@ class Policy:
         if failed >= retries or left_s <= 0:
             return None
         # A ``TaskGroup`` in the step wraps a fatal error in a group.
-        if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
-            return None
-        # Waiting does not fix the ``Fatal`` of a capability. The ordinary tries remain, for other providers.
-        if self.retries is None and fatal_tries > max(task_retries, RETRIES):
+        if is_fatal(error) or any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
             return None
         pause_s = requested_pause_s(error)
         if pause_s is None:
@@ -63,16 +57,6 @@ class Policy:
             doubled_s = pause_after(failed + 1, self.backoff_s, limit_s, rng, jitter)
             pause_s = min(max(doubled_s, self.backoff_s), left_s)
         return max(pause_s, PAUSE_MIN_S) if retries == inf else pause_s
-
-
-def is_excused(error: BaseException, failed: int, task_retries: int) -> bool:
-    """Return whether the period of ``retry_for`` begins again, since a shared pause has kept the try from running.
-
-    Only the ordinary tries are excused, so that a step ends under a rate limit that never does.
-    """
-    parts = error_texts.leaves(error)
-    was_refused = all(isinstance(part, ProvidersBusy) and rate_limit_s(part) is not None for part in parts)
-    return was_refused and failed < max(task_retries, RETRIES)
 
 
 def policy_of(
@@ -116,9 +100,9 @@ class Steps:
     def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
         """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
 
-        A step that raises is tried again as often as the task's ``retries``, unless it raises ``Fatal``; see
-        ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
-        thread.
+        A step that raises is tried again as often as the task's ``retries``, unless it or a capability that it
+        calls raises ``Fatal``; see ``options``. Then its error is recorded. A step that is interrupted runs again. A
+        plain function runs in a thread.
 
         The result has the type of the function's return annotation, or consists of plain values if there is none,
         or if it does not fit. Raises ``UnfitValue`` if the result cannot be recorded.

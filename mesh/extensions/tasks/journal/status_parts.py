@@ -57,6 +57,8 @@ class OwnerState:
 
     parked: Parked | None = None  # set while that is the last entry
     released: Released | None = None  # set until the next owner starts
+    # The owners that were replaced while they may have been working, each with that time. Undos wait for them.
+    silent_at: tuple[tuple[str, int], ...] = ()
 
     # Since the last outcome or checkpoint.
     deaths: int = 0  # owners whose process ended while the task computed
@@ -157,7 +159,7 @@ class OperationRecords:
     def add_failed_try(self, entry: TryFailed) -> None:
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
-        first_ms = entry.at_ms if earlier is None or earlier.last.restarts_period else earlier.first_ms
+        first_ms = entry.at_ms if earlier is None else earlier.first_ms
         self.failed_tries[entry.name] = FailedTries(total, entry, first_ms)
         self.frontier = entry.name
 

@@ -1,7 +1,6 @@
 """`retry_for` and `RetryAfter`: a step outlasts an outage, and a restart changes neither period nor pause."""
 
 import asyncio
-from contextlib import nullcontext, suppress
 from datetime import UTC, date, datetime, timedelta
 from email.utils import format_datetime
 
@@ -87,146 +86,10 @@ def test_the_longest_pause_of_a_group_counts_also_beyond_the_period():
     assert tries_of(group, retry_for=60) == ([0, 90], "failed")
 
 
-@pytest.mark.parametrize(
-    ("options", "times"), [({}, [0, 1, 3]), ({"retries": 4}, [0, 1, 3, 7, 15]), ({"task_retries": 3}, [0, 1, 3, 7])]
-)
-def test_the_fatal_error_of_a_capability_leaves_only_the_ordinary_tries(options, times):
-    assert tries_of(Fatal(), is_remote=True, retry_for=600, **options) == (times, "failed")
-
-
-@pytest.mark.parametrize("kill_at", [None, 2])
-def test_three_fatal_errors_in_a_row_end_the_period(kill_at):
-    options = {"is_remote": True, "retry_for": 600, "outage_s": 14, "kill_at": kill_at}
-    assert tries_of(Fatal(), **options) == ([0, 1, 3], "failed")
-    assert tries_of(Fatal(), first_error=OSError(), **options) == ([0, 1, 3, 7], "failed")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("recovers", [True, False])
-@pytest.mark.parametrize("seed", range(3))
-def test_one_provider_with_a_wrong_key_ends_no_period(seed, recovers):
-    async def wrong_key() -> None:
-        raise Fatal("wrong key")
-
-    async def outage() -> None:
-        if world.now < ends:
-            raise OSError("503")
-
-    async def job(ctx: TaskContext) -> None:
-        await ctx.options(retry_for=600).step("ask", desk.node.call, "ask")
-
-    with World(seed=seed, skip_idle=True) as world:
-        desk, first, second = world.spawn(3)
-        ends = world.now + 20
-        first.node.add(Agent("model")).capability("ask")(wrong_key)
-        second.node.add(Agent("model")).capability("ask")(outage if recovers else wrong_key)
-        desk.node.add(Agent("desk")).task("job")(job)
-        world.run_for(2)
-        tasks = [world.run(desk.node.submit("job")) for _ in range(12)]
-        world.run_for(70 if recovers else 5)
-        assert [world.run(task.refresh()).state for task in tasks] == ["completed" if recovers else "failed"] * 12
-
-
-@pytest.mark.parametrize(("count", "last_accepts"), [(2, False), (3, False), (5, False), (5, True)])
-def test_a_period_outlasts_fatal_errors_until_each_provider_was_asked(count, last_accepts):
-    asked = []
-
-    def hotel(number):
-        async def room() -> None:
-            asked.append(number)
-            if not last_accepts or len(set(asked)) < count:
-                raise Fatal("no room is free")
-
-        return room
-
-    async def trip(ctx: TaskContext) -> None:
-        await ctx.options(retry_for=600).step("room", desk.node.call, "room")
-
-    with World(seed=1, skip_idle=True) as world:
-        desk, *hotels = world.spawn(1 + count)
-        for number, host in enumerate(hotels):
-            host.node.add(Agent("hotel")).capability("room")(hotel(number))
-        desk.node.add(Agent("desk")).task("trip")(trip)
-        world.run_for(2)
-        task = world.run(desk.node.submit("trip"))
-        world.run_for(100)
-        assert world.run(task.refresh()).state == ("completed" if last_accepts else "failed")
-    assert set(asked) == set(range(count))
-    assert len(asked) == max(3, count)
-
-
-def hotel(has_key):
-    agent = Agent("hotel")
-
-    @agent.capability("room")
-    async def room() -> None:
-        if not has_key:
-            raise Fatal("wrong API key")
-
-    return agent
-
-
-@pytest.mark.parametrize("obstacle", ["warms up", "is not ready", "is cut off"])
-def test_a_period_outlasts_fatal_errors_while_another_provider_cannot_be_asked(obstacle):
-    async def warm_up() -> None:
-        await asyncio.sleep(40)
-
-    async def is_ready() -> bool:
-        return world.now > 40
-
-    async def trip(ctx: TaskContext) -> None:
-        await ctx.options(retry_for=600).step("room", desk.node.call, "room")
-
-    with World(seed=1, skip_idle=True) as world:
-        desk, broken, healthy = world.spawn(3)
-        late = hotel(has_key=True)
-        if obstacle == "warms up":
-            late.warmup(warm_up)
-        if obstacle == "is not ready":
-            late.ready(is_ready)
-        healthy.node.add(late)
-        broken.node.add(hotel(has_key=False))
-        desk.node.add(Agent("desk")).task("trip")(trip)
-        world.run_for(2)
-        with world.partition([desk, broken], [healthy]) if obstacle == "is cut off" else nullcontext():
-            world.run_for(15)
-            task = world.run(desk.node.submit("trip"))
-            world.run_for(20)
-        world.run_for(100)
-        assert world.run(task.refresh()).state == "completed"
-
-
-@pytest.mark.parametrize("selector", [{}, {"agent": "hotel"}], ids=["by capability", "by agent"])
-@pytest.mark.parametrize(
-    ("has_disk", "returns", "state", "ends_within"),
-    [
-        (True, "with its key", "completed", 120),
-        (True, "without its key", "failed", 240),
-        (True, None, "failed", 720),
-        (False, None, "failed", 20),
-    ],
-)
-def test_a_period_outlasts_fatal_errors_while_another_provider_restarts(
-    selector, has_disk, returns, state, ends_within
-):
-    async def trip(ctx: TaskContext) -> None:
-        await ctx.options(retry_for=86_400).step("room", desk.node.call, "room", **selector)
-
-    with World(seed=1, skip_idle=True) as world:
-        desk, broken = world.spawn(2)
-        (other,) = world.spawn(1) if has_disk else world.spawn(1, data=None)
-        other.node.add(hotel(has_key=True))
-        broken.node.add(hotel(has_key=False))
-        desk.node.add(Agent("desk")).task("trip")(trip)
-        world.run_for(2)
-        other.stop()
-        task = world.run(desk.node.submit("trip"))
-        if returns:
-            world.run_for(30)
-            other.restart()
-            other.node.add(hotel(has_key=returns == "with its key"))
-        world.run_for(ends_within)
-        assert world.run(task.refresh()).state == state
+@pytest.mark.parametrize("options", [{"task_retries": 3}, {"retries": 4}, {"retry_for": 600}])
+def test_a_fatal_error_of_a_capability_ends_the_step_at_once(options):
+    assert tries_of(Fatal(), is_remote=True, **options) == ([0], "failed")
+    assert tries_of(Fatal(), first_error=OSError(), is_remote=True, **options) == ([0, 1], "failed")
 
 
 def test_other_errors_of_a_capability_keep_the_period():
@@ -327,42 +190,24 @@ def test_a_shared_pause_holds_no_clean_up(ending):
         assert released == [ending]
 
 
-@pytest.mark.parametrize("kill_at", [None, 60, 102])
-@pytest.mark.parametrize("limit_ends", [True, False])
-def test_the_period_begins_after_a_shared_pause_that_has_refused_the_step(limit_ends, kill_at):
-    agent = Agent("worker")
-    tries = []
+def test_a_request_that_always_meets_the_limit_holds_back_other_tasks_only_once():
+    began = {}
 
-    async def service(is_other: bool) -> None:
-        if is_other:
-            raise RetryAfter(100, shared=True)
-        if len(tries) < 6:
-            raise OSError("502")
+    async def service(name: str) -> None:
+        began.setdefault(name, world.now)
+        if name == "oversized":
+            raise RetryAfter(30, shared=True)
 
-    async def ask() -> None:
-        tries.append(world.now)
-        if len(tries) == 1 or not limit_ends:
-            with suppress(RetryAfter):
-                await agent.node.call("service", True)
-        await agent.node.call("service", False)
-
-    @agent.task("job")
-    async def job(ctx: TaskContext) -> None:
-        await ctx.options(retry_for=20).step("ask", ask)
+    async def job(ctx: TaskContext, name: str) -> None:
+        await ctx.options(retry_for=600).step("ask", service, name)
 
     with World(seed=1, skip_idle=True) as world:
-        worker, provider = world.spawn(2)
-        worker.node.add(agent)
-        provider.node.add(Agent("model")).capability("service")(service)
-        world.run_for(2)
-        task = world.run(provider.node.submit("job"))
-        if kill_at is not None:
-            world.run_for(kill_at)
-            worker.kill()
-            worker.restart()
-            worker.node.add(agent)
-        world.run_for(300)
-        assert world.run(task.refresh()).state == ("completed" if limit_ends else "failed")
+        (host,) = world.spawn(1)
+        host.node.add(Agent("worker")).task("job")(job)
+        for name in ("oversized", "in the first pause", "in the second pause"):
+            world.run(host.node.submit("job", name))
+            world.run_for(20)
+    assert [time - began["oversized"] for time in began.values()] == pytest.approx([0, 30, 40], abs=1)
 
 
 def test_a_task_that_has_lost_its_worker_between_two_tries_goes_before_the_backlog():
@@ -395,9 +240,10 @@ def test_a_task_that_has_lost_its_worker_between_two_tries_goes_before_the_backl
     assert "retried" in tried[1:3]
 
 
-def test_a_pause_of_zero_does_not_spin():
-    times, _ = tries_of(RetryAfter(0), retry_for=1)
-    assert len(times.expected) <= 11
+@pytest.mark.parametrize("header", ["0", "Wed, 21 Oct 2015 07:28:00 GMT"])
+@pytest.mark.parametrize("call", ["step", None], ids=["in a step", "outside of steps"])
+def test_a_pause_of_zero_or_in_the_past_uses_the_ordinary_backoff(header, call):
+    assert tries_of(RetryAfter(header), call=call, task_retries=1) == ([0, 1], "failed")
 
 
 def test_retry_after_takes_the_text_of_the_header():
