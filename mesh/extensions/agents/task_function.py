@@ -47,6 +47,7 @@ class TaskFunction:
     retries: int = RETRIES
     limit: int | None = None
     cron: Cron | None = None
+    quorum: bool = True
     exclusive: bool = False
     arguments: Any = None
     code: Fingerprint = NO_CODE
@@ -64,6 +65,7 @@ def declare(
     cron: str | None,
     timezone: str | tzinfo,
     arguments: Any,
+    quorum: bool,
     exclusive: bool,
     keep: float | timedelta | None,
     internal: bool = False,
@@ -82,8 +84,8 @@ def declare(
         log.warning(
             "`ctx` of the task %r is an ordinary argument: annotate it as `TaskContext` to get the context", name
         )
-    if cron is None and (arguments is not None or timezone != "UTC"):
-        raise ValueError(f"timezone= and arguments= require a schedule: give the task {name!r} cron= too")
+    if cron is None and (arguments is not None or timezone != "UTC" or not quorum):
+        raise ValueError(f"timezone=, arguments= and quorum= require a schedule: give the task {name!r} cron= too")
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
     schedule = None if cron is None else _schedule(name, cron, timezone)
     offer = Capability(
@@ -108,6 +110,7 @@ def declare(
         retries=retries,
         limit=limit,
         cron=schedule,
+        quorum=bool(quorum),
         exclusive=bool(exclusive),
         arguments=None if cron is None else _scheduled_arguments(name, parameters, arguments),
     )

@@ -20,6 +20,15 @@ SUCCESSORS_KEY = "heirs"
 SUCCESSORS_MAX = 8  # as many as ``Answer.successors`` can carry
 
 
+def still_awaited(context: Context, successors: list[bytes]) -> list[bytes]:
+    """Return the ``successors`` that are still keepers, however long they are away.
+
+    One that has left may have found no successor itself, unless this node saw it leave.
+    """
+    awaited = set(context.members.keepers()).difference(context.members.former_disks())
+    return [member for member in successors if member in awaited]
+
+
 def has_only_successors(store: Store) -> bool:
     with suppress(StorageFault):
         return [key for key, _ in store.page("", "~", 2)] == [SUCCESSORS_KEY]
@@ -33,7 +42,7 @@ async def remember_successors(context: Context, store: Store) -> None:
     staying = [bytes(peer.id) for peer in placement.successors(me, keepers)]
     if staying and me.has_disk and me in keepers:
         with suppress(StorageFault):
-            earlier = [member for member in await store.get(SUCCESSORS_KEY, []) if context.may_return(NodeId(member))]
+            earlier = still_awaited(context, await store.get(SUCCESSORS_KEY, []))
             await store.put(SUCCESSORS_KEY, list(dict.fromkeys(earlier + staying))[:SUCCESSORS_MAX])
 
 

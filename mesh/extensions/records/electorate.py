@@ -11,23 +11,16 @@ from collections.abc import Collection
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.records.members import COPIES
 
-ABSENT_S = 300.0  # seconds of running time; a guess that outlasts a reboot, and the staggered start of a site
 
+def electors(context: Context) -> list[bytes]:
+    """Return the members with a disk that vote, and have neither left nor been retired.
 
-def electors(context: Context, absent_s: float = ABSENT_S) -> list[bytes]:
-    """Return the members with a disk that vote, and have not left. One that is absent counts for ``absent_s``.
-
-    On a node that may not be alone, it counts until it is retired.
+    An absent one counts for however long it is away: it may be at work behind a partition.
     """
     present = [peer.id for peer in context.peers.values() if peer.is_present and peer.has_disk]
-    absent = [
-        node
-        for node, seconds in context.members.absences().items()
-        if seconds < absent_s or not context.joining.may_be_alone
-    ]
     return [
         bytes(node)
-        for node in dict.fromkeys(present + absent)
+        for node in dict.fromkeys([*present, *context.members.absences()])
         if context.rights.may_keep(node) and context.members.votes(node)
     ]
 

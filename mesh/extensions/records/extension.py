@@ -51,7 +51,7 @@ class RecordsExtension(Extension):
         context.serve(ASK, self._answer)
         if context.namespace is None:
             context.listen(NOTICES, self._on_notices)
-            context.reports.explain.append(self._explain)
+            context.reports.explain.extend([self._explain, self._explain_quorum])
         if context.disk.restore is not None:
             RestoreExtension.of(context.node).waits.append(self._describe_held)
         context.metrics.computed(
@@ -124,6 +124,16 @@ class RecordsExtension(Extension):
         sizes = [inner.extension(RecordsExtension).finished_bytes for inner in (context, *context.private.values())]
         # The limit applies to each private namespace by itself.
         return [{"kind": "finished-tasks", "bytes": sum(sizes), "largest": max(sizes)}] if any(sizes) else []
+
+    def _explain_quorum(self) -> list[dict[str, Any]]:
+        """Return a row for ``node.explain()`` if keys wait for absent members, and one for each private namespace."""
+        rows = []
+        for context in (self.context, *self.context.private.values()):
+            records = context.extension(RecordsExtension)._records
+            if records is not None and (awaited := records.awaited_members()):
+                names = sorted(map(records.members.name, awaited))
+                rows.append({"kind": "task-quorum", "namespace": context.namespace, "awaited": names})
+        return rows
 
     def _describe_held(self) -> Wait | None:
         if self._records is None:

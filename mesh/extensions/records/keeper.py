@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from gossamer.mesh.base.errors import StorageFault
 from gossamer.mesh.core.extension import JOIN_S, Context
 from gossamer.mesh.extensions.records.bulk_answers import BulkAnswers
+from gossamer.mesh.extensions.records.bystander import still_awaited
 from gossamer.mesh.extensions.records.client import Client
 from gossamer.mesh.extensions.records.departure import Departure
 from gossamer.mesh.extensions.records.index import FIRST
@@ -337,8 +338,7 @@ class Keeper:
     def successors(self) -> tuple[bytes, ...] | None:
         """Return the members that may have the only copies of what this node handed over when it stopped."""
         if self.store.successors:
-            # A retired member would be waited for without end. But one that has left may have found no successor.
-            counted = tuple(member for member in self.store.successors if self._context.may_return(NodeId(member)))
+            counted = tuple(still_awaited(self._context, self.store.successors))
             # A newcomer may not have heard of them yet.
             return None if self.is_newcomer and not counted else counted
         # An empty tuple vouches that nothing is missing. A node that never kept a record cannot know that.

@@ -24,6 +24,10 @@ REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after 
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
 GROUPS_MAX = 4096  # sets of keepers whose state is cached
 NAMES_MAX = 8  # in an error
+AWAITED_REMEDY = (
+    "Start them, or run `gossamer retire NAME` for one that is lost or has got a new disk. Give a member that is often "
+    "offline `--no-keeper`, so that nothing waits for it"
+)
 
 
 class _Group(NamedTuple):
@@ -134,6 +138,10 @@ class Members:
             cause = "does not answer"
         return f"{self.name(member)} {cause}"
 
+    def describe_awaited(self, members: Iterable[bytes]) -> str:
+        """Return why a key waits for these members, and the remedies."""
+        return f"the same key may be in use on {self.names(sorted(members)[:NAMES_MAX])}. {AWAITED_REMEDY}"
+
     def unreachable(self, id: str, members: Iterable[bytes]) -> KeepersUnreachable:
         """Return the error for a record that may be on these members."""
         nodes = [NodeId(member) for member in members]
@@ -178,8 +186,12 @@ class Members:
         with_disk = [peer for peer in self._permitted_peers() if peer.is_keeper]
         if any(peer.is_present for peer in with_disk):
             return []
-        ended = [peer for peer in with_disk if peer.state == "left" or _has_crashed(peer)]
-        return [bytes(peer.id) for peer in ended if not self.is_retired(peer.id)]
+        ended = [peer.id for peer in with_disk if peer.state == "left" or _has_crashed(peer)]
+        # The member table forgets them after a week, which must not make their keys pass for unused.
+        if unlisted := self._context.members.former_disks().keys() - self._context.peers.keys():
+            keepers = filter(self._context.rights.may_keep, self._context.members.keepers())
+            ended += [member for member in keepers if member in unlisted]
+        return [bytes(member) for member in ended if not self.is_retired(member)]
 
     def crashed_keepers(self, id: str) -> list[bytes]:
         """Return the members that would keep ``id`` if all of them have crashed, and otherwise none."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -14,12 +14,12 @@ from msgspec.structs import replace
 
 from gossamer.mesh.base.callbacks import Callbacks
 from gossamer.mesh.base.errors import Closed, StorageFault, ValueRefused
-from gossamer.mesh.core.extension import JOIN_S, Context
+from gossamer.mesh.core.extension import JOIN_S, UNREACHED, Context
 from gossamer.mesh.extensions.records.bystander import SUCCESSORS_MAX
 from gossamer.mesh.extensions.records.client import NOT_SENT, Client
 from gossamer.mesh.extensions.records.clock import SharedClock
 from gossamer.mesh.extensions.records.duplicates import DuplicateCheck
-from gossamer.mesh.extensions.records.electorate import awaited
+from gossamer.mesh.extensions.records.electorate import awaited, electors
 from gossamer.mesh.extensions.records.errors import NoQuorum, NotWritten
 from gossamer.mesh.extensions.records.keeper import Keeper
 from gossamer.mesh.extensions.records.listing import Listing
@@ -161,6 +161,7 @@ class Records:
         self.duplicates = DuplicateCheck(context, self._client)
         self.listing = Listing(context, self._client, self.keeper)
         self._has_record = asyncio.Event()
+        self._left_behind: list[bytes] = []  # the absent successors for which this node last had to wait
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
@@ -273,27 +274,56 @@ class Records:
     async def find_rivals(self, own: Header, electorate: Collection[bytes], *, needs_successors: bool) -> RivalSearch:
         """Ask all members for the records under the id of ``own``. Raises ``Closed``.
 
-        If it ``needs_successors``, the members that stopped last must answer, also if they are no longer electors.
+        If it ``needs_successors``, the members that stopped last were absent when it was created.
         """
+        answers, missing = await self._ask_quorum(Find(own.id), electorate, needs_all_keepers=needs_successors)
+        of_electors = {member: answer for member, answer in answers.items() if member in electorate}
+        copies = sum(copy.key == own.key for copy in _complete_copies(of_electors))
+        rivals = {copy.key: copy for copy in sorted(_complete_copies(answers), key=rank) if copy.key != own.key}
+        return RivalSearch(copies, list(rivals.values()), missing)
+
+    async def _ask_quorum(
+        self, request: Find, electorate: Collection[bytes], *, needs_all_keepers: bool = False
+    ) -> tuple[Answers, list[bytes]]:
+        """Return the answers of the present members, and the members without which those are no quorum."""
         members = self.members
 
         def missing(answers: Answers) -> list[bytes]:
             # The last members to stop may have the only copies, however few they are.
             successors = self._absent_successors(answers)
             heard = members_with(Code.DONE, answers)
-            if needs_successors:
+            if needs_all_keepers:
                 # They are no longer named once they are present, and may still be loading their records.
                 successors += [member for member in filter(members.is_keeper, members.present()) if member not in heard]
-            else:
-                successors = [member for member in successors if member in electorate]
             return successors or awaited(electorate, heard)
 
-        present = members.present()
-        answers = await self._client.poll(present, Find(own.id), lambda so_far: not missing(so_far), with_grace=True)
-        of_electors = {member: answer for member, answer in answers.items() if member in electorate}
-        copies = sum(copy.key == own.key for copy in _complete_copies(of_electors))
-        rivals = {copy.key: copy for copy in sorted(_complete_copies(answers), key=rank) if copy.key != own.key}
-        return RivalSearch(copies, list(rivals.values()), missing(answers))
+        answers = await self._client.poll(
+            members.present(), request, lambda so_far: not missing(so_far), with_grace=True
+        )
+        return answers, missing(answers)
+
+    @property
+    def has_electors(self) -> bool:
+        """Whether there is a quorum to wait for. There is none without disks, or after the last one has left."""
+        return bool(electors(self._context) or self._context.members.missed_keepers())
+
+    async def check_quorum(self) -> str:
+        """Return why no key could be settled now, or "" if a quorum has answered. Raises ``Closed``."""
+        if self._context.joining.awaits("required member"):
+            return UNREACHED
+        electorate = await self.keeper.survivor.electors()
+        missing = self.members.last_disks() or awaited(electorate, self.members.present())
+        if not missing:
+            _, missing = await self._ask_quorum(FIND_NOTHING, electorate)
+        return self.members.describe_awaited(missing) if missing else ""
+
+    def awaited_members(self) -> list[bytes]:
+        """Return the absent members for which keys wait, as far as this node can tell without asking."""
+        members = self.members
+        silent = awaited(electors(self._context), members.present())
+        if len(silent) == 1 and self.keeper.survivor.may_decide(silent[0]):
+            silent = []
+        return list(dict.fromkeys([*members.last_disks(), *silent, *self._left_behind]))
 
     def _damaged(self, id: str, answers: Answers) -> list[bytes]:
         """Return the expected keepers of ``id`` that cannot read their copies, if they are a majority."""
@@ -307,21 +337,28 @@ class Records:
         When members stop one after the other, only the last one has the records. Those that start before it would
         otherwise take every id for unused.
         """
-        if self._has_voucher(answers):
-            return []
-        successors = dict.fromkeys(member for named in self._successors_in(answers) for member in named)
-        return [member for member in successors if not self.members.is_present(member)]
+        named = self._successors_in(answers)
+        successors = dict.fromkeys(member for own in named.values() for member in own)
+        absent = [member for member in successors if not self.members.is_present(member)]
+        if not absent or not self._has_voucher(answers):
+            return absent
+        # The voucher may have crashed, and missed what the successors did without it. So the members that return must
+        # not give it a quorum that it would lack among those that stayed.
+        stayed = [member for member in electors(self._context) if not named.get(member)]
+        silent = awaited(stayed, self.members.present())
+        return [member for member in absent if member in silent]
 
     def _has_voucher(self, answers: Answers) -> bool:
-        """Whether a member has not stopped before others, or has met them since. The records are then in reach."""
-        return not all(self._successors_in(answers))
+        """Whether a member has not stopped before others, or has met them since."""
+        return not all(self._successors_in(answers).values())
 
-    def _successors_in(self, answers: Answers) -> Iterator[tuple[bytes, ...]]:
-        for member, answer in answers.items():
-            peer = self.members.peer(member)
-            # A member without a disk, or with an unused one, knows nothing of earlier stops.
-            if peer is not None and peer.is_keeper and answer.successors is not None:
-                yield answer.successors
+    def _successors_in(self, answers: Answers) -> dict[bytes, tuple[bytes, ...]]:
+        # A member without a disk, or with an unused one, knows nothing of earlier stops.
+        return {
+            member: answer.successors
+            for member, answer in answers.items()
+            if answer.successors is not None and self.members.is_keeper(member)
+        }
 
     async def _ask_for_successors(self) -> Answers:
         """Ask the keepers that are present, the linked ones first, until one vouches or all were asked.
@@ -360,7 +397,13 @@ class Records:
                 # The list may be that of the current stop by now, which the next start needs.
                 if members.is_stopping(members.me):
                     return
-                if absent := self._absent_successors(answers):
+                absent = self._absent_successors(answers)
+                if not store.successors:
+                    # A member that this node saw leave has handed over to it.
+                    former = self._context.members.former_disks()
+                    absent = [member for member in absent if member not in former]
+                self._left_behind = absent
+                if absent:
                     if not store.successors:
                         store.set_successors(absent[:SUCCESSORS_MAX])
                     with Upkeep():

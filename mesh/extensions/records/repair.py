@@ -24,7 +24,6 @@ from gossamer.mesh.extensions.records.bulk import Bulk, Outcome
 from gossamer.mesh.extensions.records.bystander import SUCCESSORS_MAX
 from gossamer.mesh.extensions.records.client import Client
 from gossamer.mesh.extensions.records.clock import SharedClock
-from gossamer.mesh.extensions.records.electorate import ABSENT_S
 from gossamer.mesh.extensions.records.events import MajorityOverridden
 from gossamer.mesh.extensions.records.keeper import Keeper
 from gossamer.mesh.extensions.records.log import NONCE_BITS, extended, next_ballot, provisional_term
@@ -194,10 +193,9 @@ class Repair:
                 task.cancel()
 
     def _due_in(self) -> float:
-        """Return the seconds until an absent member is replaced as a keeper, or no longer decides about ids."""
+        """Return the seconds until an absent member is replaced as a keeper."""
         now = self._context.clock()
-        replacements = [peer.since + REPLACE_S - now for peer in self._context.peers.values() if not peer.is_present]
-        return next_of(replacements + [ABSENT_S - seconds for seconds in self._context.members.absences().values()])
+        return next_of(peer.since + REPLACE_S - now for peer in self._context.peers.values() if not peer.is_present)
 
     def _pause_s(self) -> float:
         # A member that is stopping waits for its records to move, so a change that failed is repeated before the tick.

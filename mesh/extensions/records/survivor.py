@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
-from math import inf
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -49,9 +48,9 @@ class Survivor:
         self._compared: _Pair | None = None  # when this node last had all records of the other one
 
     def _pair(self) -> _Pair | None:
-        """None unless this node is one of exactly two members with a disk, however long some have been absent."""
+        """None unless this node is one of exactly two electors."""
         members = self._members
-        others = electors(self._context, absent_s=inf)
+        others = electors(self._context)
         if len(others) != 2 or members.me not in others:
             return None
         others.remove(members.me)
@@ -102,6 +101,13 @@ class Survivor:
         both = {self._members.me, other}
         keeper_sets = {config.keepers for config in configs} | store.index.by_keepers.keys()
         return all(set(keepers) == both for keepers in keeper_sets)
+
+    def may_decide(self, ended: bytes) -> bool:
+        """Whether the other one of a pair decides without ``ended``. A third member would have to ask to be sure."""
+        electorate = electors(self._context)
+        if len(electorate) != 2 or not self._context.joining.may_be_alone or not self._members.has_ended(ended):
+            return False
+        return self._members.me not in electorate or (self._compared is not None and self._compared == self._pair())
 
     async def electors(self) -> list[bytes]:
         """Return the electors, without one whose survivor decides alone. Raises ``Closed``."""

@@ -282,10 +282,9 @@ class Quorum:
         """Whether a member that is not in the member table may be removed from memory and disk."""
         if self._counts(status):
             return False
-        # A parted member may hold the keys of tasks. With ``alone=False`` this node counts it among those that decide
-        # whether a key is unused, until it is retired. So it must be remembered beyond its lease.
-        may_hold_keys = status.durable and status.state != "left" and not self._is_retired(status.node)
-        if may_hold_keys and not self._services.network.joining.may_be_alone:
+        # One that stopped together with this node, or out of its sight, may have the only copies of tasks. Their keys
+        # must not pass for unused, so it is remembered until it returns or is retired.
+        if status.durable and status.is_remembered and not self._is_retired(status.node):
             return False
         forget_ns = self._lease_ns(status) + int(self._services.config.lease_s * SECOND)
         return not status.is_remembered or self._away_ns(status) > forget_ns

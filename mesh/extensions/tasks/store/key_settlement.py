@@ -1,4 +1,4 @@
-"""Deduplicates tasks with the same idempotency key, before one of them runs a ``once`` step or submits a child.
+"""Deduplicates tasks with the same idempotency key, before a ``once`` step, a child or a scheduled run begins.
 
 Both sides of a partition can accept a key. A record is settled when a quorum search (``records.electorate``) finds no
 rival: no other record with its key. Of two rivals one is dropped first, by an entry in its own journal. That entry is
@@ -12,11 +12,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from gossamer.mesh.core.extension import UNREACHED, Context
-from gossamer.mesh.extensions.records.electorate import ABSENT_S, awaited, electors
+from gossamer.mesh.extensions.records.electorate import awaited, electors
 from gossamer.mesh.extensions.records.errors import NotWritten
 from gossamer.mesh.extensions.records.events import TaskDuplicated
 from gossamer.mesh.extensions.records.log import stamp_of
-from gossamer.mesh.extensions.records.members import COPIES, NAMES_MAX
+from gossamer.mesh.extensions.records.members import COPIES
 from gossamer.mesh.extensions.records.records import Records
 from gossamer.mesh.extensions.records.wire import Header
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
@@ -43,10 +43,17 @@ class KeySettlement:
         self._members = records.members
         self._journal = journal
         self._journal_of = journal_of
+        self.has_schedule = False  # its function has one, and that needs a quorum
         self._is_uncontested = False
         if journal.status.count:
             # The first ballot was granted, so the record has won its id on these keepers: see ``records.unique``.
             self.settle_if_uncontested()
+
+    def precedes_run(self) -> bool:
+        """Whether the function must not be called before the key is settled. Each side of a partition may have it."""
+        status = self._journal.status
+        is_scheduled = self.has_schedule and status.task.by == "schedule"
+        return is_scheduled and status.may_lose_key and self._records.has_electors
 
     def settle_if_uncontested(self) -> None:
         """Settle the key without a search if the mesh is healthy. The entry is sent with the start of the task.
@@ -88,22 +95,18 @@ class KeySettlement:
     async def _search(self) -> str:
         members = self._members
         own = self._journal.header
-        if last_disks := members.last_disks():
-            return self._describe(last_disks, has_limit=False)
         electorate = await self._records.keeper.survivor.electors()
-        missing = awaited(electorate, members.present())
-        # Going on without the only members that can know the key would repeat every ``once`` that is submitted again.
-        needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
-        if missing and not needs_successors:
-            return self._describe(missing, has_limit=self._context.joining.may_be_alone)
+        if missing := members.last_disks() or awaited(electorate, members.present()):
+            return members.describe_awaited(missing)
         if self._context.joining.awaits("required member"):
             return UNREACHED
+        needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
         search = await self._records.find_rivals(own, electorate, needs_successors=needs_successors)
         for rival in search.rivals:
             if not await self._eliminate(rival):
                 return "another task has the same key, and one of the two is being dropped"
         if search.missing:
-            return self._describe(search.missing, has_limit=self._context.joining.may_be_alone and not needs_successors)
+            return members.describe_awaited(search.missing)
         if search.copies < self._records.keeper.survivor.copies_needed(electorate):
             await self._replace_unusable_keepers()
             return "too few members have a copy of the task yet"
@@ -121,16 +124,6 @@ class KeySettlement:
             if config.joining or usable == config.keepers or usable == target:
                 return
             await writer.replace_keepers(target)
-
-    def _describe(self, missing: list[bytes], *, has_limit: bool) -> str:
-        names = self._members.names(sorted(missing)[:NAMES_MAX])
-        text = (
-            f"the same key may be in use on {names}. Start them, or run `gossamer retire NAME` for one that is lost "
-            "or has got a new disk"
-        )
-        if has_limit:
-            text += f". A member is no longer waited for after an absence of {ABSENT_S / 60:g} minutes"
-        return text
 
     async def _eliminate(self, rival: Header) -> bool:
         """Drop either ``rival`` or this task's record. Return whether the rival is out of the way."""

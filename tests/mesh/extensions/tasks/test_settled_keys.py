@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, MeshError, Node, NodeConfig, StateConfig, TaskContext
+from gossamer.mesh.core.diagnosis import diagnose
 from gossamer.mesh.extensions.records.keeper import CopyRepair, Keeper
 from gossamer.mesh.extensions.records.wire import Find
 from gossamer.sim import SimNode, World
@@ -146,9 +147,9 @@ def test_no_once_runs_twice_in_a_short_absence(fault, size: int) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("seed", range(12))
-def test_no_once_runs_twice_while_absent_members_count(seed: int, fault) -> None:
+def test_no_once_runs_twice_while_members_are_apart(seed: int, fault) -> None:
     seconds = [90.0, 420.0, 240.0, 12.0][seed % 4]
-    check_each_once_runs_once(seed, fault, size=[2, 3, 4, 5, 7][seed % 5], seconds=seconds, alone=seconds < 300.0)
+    check_each_once_runs_once(seed, fault, size=[2, 3, 4, 5, 7][seed % 5], seconds=seconds, alone=seed % 3 > 0)
 
 
 @pytest.mark.parametrize(("size", "closed"), [(3, 1), (5, 2)])
@@ -160,34 +161,111 @@ def test_closed_laptops_do_not_delay_a_majority(world: World, size: int, closed:
             assert world.run(submit(world, nodes[-1], key=key).result(), 1.0) == "pay"
 
 
-def test_a_single_server_waits_five_minutes_of_running_time_and_says_why(world: World) -> None:
-    server, laptop = start(world, 2, shop := Shop())
-    laptop.crash()
-    world.run_for(10.0)
-    task = submit(world, server, key="k", steps=1)
-    world.run_for(270.0)
-    world.run(task.refresh())
-    assert shop.ran == {"step 0": 1}
-    assert "its key" in task.reason and laptop.name in task.reason
-    server.stop()
-    server.restart()
-    assert world.run(server.node.task(task.id).result(), 45.0) == "pay"
+def findings(host: SimNode) -> list[str]:
+    """What ``gossamer doctor`` says of the quorum of tasks."""
+    found = diagnose({"id": str(host.node.id)}, [], host.node.explain())
+    return [f"{finding.text}: {finding.remedy}" for finding in found if "`once`" in finding.text]
 
 
-@pytest.mark.slow
-def test_a_node_that_is_never_alone_waits_until_the_member_is_retired(world: World) -> None:
-    server, _, laptop, other_laptop = world.spawn(4, alone=False)
-    shop = Shop()
-    shop(server.node.add(Agent("worker")))
+@pytest.mark.parametrize("end", ["return", "retire"])
+def test_one_of_two_waits_through_restarts_and_says_why(end: str) -> None:
+    with World(seed=1, skip_idle=True) as world:
+        server, laptop = start(world, 2, shop := Shop())
+        assert findings(server) == []
+        laptop.crash()
+        world.run_for(10.0)
+        task = submit(world, server, key="k", steps=1)
+        world.run_for(600.0)
+        server.stop()
+        server.restart()
+        world.run_for(600.0)
+        task = server.node.task(task.id)
+        world.run(task.refresh())
+        assert shop.ran == {"step 0": 1}
+        for text in (task.reason, *findings(server)):
+            assert laptop.name in text and "gossamer retire" in text and "--no-keeper" in text
+        assert len(findings(server)) == 1
+
+        laptop.restart() if end == "return" else server.node.retire(laptop.name)
+        assert world.run(task.result(), 45.0) == "pay"
+        assert findings(server) == []
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+def test_one_of_two_continues_if_it_saw_the_other_stop(world: World, how: str) -> None:
+    server, other = start(world, 2, Shop())
+    world.run_for(5.0)
+    getattr(other, how)()
+    world.run_for(5.0)
+    assert world.run(submit(world, server, key="k").result(), 15.0) == "pay"
+    assert findings(server) == []
+
+
+def short_leases(world: World, count: int, shop: Shop) -> list[SimNode]:
+    def program(name: str, **options: Any) -> Node:
+        node = Node(name, secret=SECRET, **options)
+        shop(node.add(Agent("worker")))
+        return node
+
+    nodes = world.spawn(count, program=program, config=NodeConfig(state=StateConfig(lease_s=5.0)))
     world.run_until(everybody_sees_everybody)
-    laptop.crash()
-    other_laptop.crash()
-    world.run_for(10.0)
-    task = submit(world, server, key="k")
-    world.run_for(320.0)
-    assert not shop.ran
-    server.node.retire(laptop.name)
-    assert world.run(task.result(), 15.0) == "pay"
+    return nodes
+
+
+def test_the_last_member_to_stop_is_awaited_beyond_its_lease(world: World) -> None:
+    first, last = short_leases(world, 2, shop := Shop())
+    world.spawn(1, secret=SECRET, data=None)  # it reports that the last one has left
+    world.run_for(3.0)
+    first.stop()
+    world.run(submit(world, last, key="k").result())
+    last.stop()
+    first.restart()
+    world.run_for(90.0)
+    task = submit(world, first, key="k")
+    world.run_for(30.0)
+    assert shop.ran["pay"] == 1 and last.name in findings(first)[0]
+    last.restart()
+    assert world.run(task.result(), 30.0) == "pay" and shop.ran["pay"] == 1
+
+
+def test_members_that_return_give_no_quorum_to_one_that_had_crashed(world: World) -> None:
+    *stayed, crashed, one, other = start(world, 5, shop := Shop())
+    world.run(submit(world, crashed, key="earlier").result())
+    one.stop()
+    other.stop()
+    world.run_for(5.0)
+    crashed.crash()
+    world.run_for(20.0)
+    world.run(submit(world, stayed[0], key="k").result(), 30.0)
+    with world.partition(stayed):
+        for host in (crashed, one, other):
+            host.restart()
+        world.run_for(30.0)
+        task = submit(world, crashed, key="k")
+        world.run_for(30.0)
+        assert shop.ran["pay"] == 2
+    assert world.run(task.result(), 60.0) == "pay" and shop.ran["pay"] == 2
+
+
+def test_two_of_three_continue_through_restarts_while_the_third_is_lost(world: World) -> None:
+    *nodes, lost = start(world, 3, Shop())
+    world.run(submit(world, lost, key="earlier").result())
+    lost.crash()
+    world.run_for(30.0)
+    for host in nodes:
+        host.stop()
+        host.restart()
+        world.run_for(15.0)
+        assert world.run(submit(world, host, key=host.name).result(), 30.0) == "pay"
+
+
+def test_scripts_with_a_directory_that_have_overlapped_delay_no_key(world: World) -> None:
+    _, script, other_script = start(world, 3, Shop(), workers=["n1"])
+    script.stop()
+    other_script.stop()
+    script.restart()
+    world.run_for(3.0)
+    assert world.run(submit(world, script, key="k").result(), 30.0) == "pay"
 
 
 def test_a_node_that_is_never_alone_remembers_members_beyond_their_lease(world: World) -> None:

@@ -55,7 +55,6 @@ def test_keys_wait_in_all_other_cases(world: World, case: str) -> None:
 
 
 def check_kills_in_turn(seed: int) -> None:
-    """Each round ends with both members present, so no absence comes near five minutes."""
     rng = Random(seed)
 
     def pause() -> None:
