@@ -240,6 +240,9 @@ class RunningAttempt:
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
+        if self._listener is not None and self.own.key.precedes_run():  # a dry run has neither
+            with self.operation("", is_cleanup=False) as operation:
+                await self.wait_for_key(operation)
         OBSERVER.set(self._scope)
         try:
             return await self.call("", function, (), named)

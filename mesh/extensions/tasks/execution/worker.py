@@ -163,6 +163,7 @@ class Worker:
         # The slot is taken before the run begins, or the next offer of the same message would count it as free.
         slots.take()
         key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
+        key.has_schedule = function.cron is not None and function.quorum
         clock = self._store.records.clock
         own = Ownership(journal, key, slots, clock, self._context.now_ms, self._context.entropy, self._rng)
         own.is_simulated = self._is_simulated
