@@ -43,15 +43,17 @@ class KeySettlement:
         self._members = records.members
         self._journal = journal
         self._journal_of = journal_of
+        self.has_schedule = False  # its function has one, and that needs a quorum
         self._is_uncontested = False
         if journal.status.count:
             # The first ballot was granted, so the record has won its id on these keepers: see ``records.unique``.
             self.settle_if_uncontested()
 
     def precedes_run(self) -> bool:
-        """Whether this is a run of a schedule that another side of a partition may have submitted too."""
+        """Whether the function must not be called before the key is settled. Each side of a partition may have it."""
         status = self._journal.status
-        return status.task.by == "schedule" and status.may_lose_key and self._records.has_electors
+        is_scheduled = self.has_schedule and status.task.by == "schedule"
+        return is_scheduled and status.may_lose_key and self._records.has_electors
 
     def settle_if_uncontested(self) -> None:
         """Settle the key without a search if the mesh is healthy. The entry is sent with the start of the task.
