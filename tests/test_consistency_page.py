@@ -115,8 +115,10 @@ async def evaluate_command(cell: str, reader: Reader) -> Any:
 async def conflicts_on_page(command: str, reader: Reader) -> set[tuple[str | int, ...]]:
     """The paths of the conflicts, from the request that the live page sends."""
     output = await asyncio.to_thread(reader.type, f"{command} --listen 127.0.0.1:0 --json # keeps running", '…"ready"…')
-    url = json.loads(output.splitlines()[-1])["web"]
-    async with aiohttp.request("POST", f"{url}api/space-content", json={"space": "main"}) as response:
+    ready = json.loads(output.splitlines()[-1])
+    token = await asyncio.to_thread(Path(ready["token_file"]).read_text)
+    url, headers = f"{ready['web']}api/space-content", {"Authorization": f"Bearer {token.strip()}"}
+    async with aiohttp.request("POST", url, json={"space": "main"}, headers=headers) as response:
         content = await response.json()
     return {tuple(row["path"]) for row in content["conflict_rows"]}
 

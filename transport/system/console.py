@@ -8,18 +8,19 @@ import select
 import stat
 import sys
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, TextIO
 
 if sys.platform == "win32":
     import ctypes
     import msvcrt
     from ctypes.wintypes import DWORD
-    from pathlib import Path
 
     from gossamer.transport.system import access_lists, win32
 
 _VIRTUAL_TERMINAL_PROCESSING = 0x4
 _PATH_CHARS_MAX = 32_768
+_RELAY_VARIABLE = "_GOSSAMER_RELAYED_BY"  # the id of a parent process that prints its children's output on a terminal
 
 
 def prepare_output(stream: Any) -> None:
@@ -70,6 +71,26 @@ def is_closed_pipe(error: OSError) -> bool:
     if sys.platform == "win32" and error.errno == errno.EINVAL:
         return error.filename is None and error.winerror is None
     return isinstance(error, BrokenPipeError)
+
+
+def reaches_only_terminal(stream: TextIO) -> bool:
+    """Whether ``stream`` is shown on a terminal, and is not also a log. Only then may it carry a token."""
+    try:
+        status = os.fstat(stream.fileno())
+    except (OSError, ValueError):
+        return False
+    if os.environ.get(_RELAY_VARIABLE) == str(os.getppid()):
+        return stream.fileno() == 1 and not stat.S_ISREG(status.st_mode)  # unless the program has redirected it
+    with suppress(OSError):
+        # A container's log records the output of its first process, also if that is a terminal (`docker run -t`).
+        if os.path.samestat(status, Path("/proc/1/fd/1").stat()):
+            return False
+    return stream.isatty()
+
+
+def relay_environment() -> dict[str, str]:
+    """The variables for a child whose output this process prints, so that ``reaches_only_terminal`` holds there too."""
+    return {_RELAY_VARIABLE: str(os.getpid()) if reaches_only_terminal(sys.stdout) else ""}
 
 
 def protect_stdout() -> None:

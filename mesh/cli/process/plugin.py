@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, TextIO
 
 import click
 
@@ -50,6 +50,10 @@ class Plugin:
 
     def on_ready(self, node: Node, data: Path) -> None:
         """All servers listen, and the node answers commands in the directory ``data``."""
+
+    def describe(self, stream: TextIO) -> list[str]:
+        """Return lines for people, which follow the line "ready" on ``stream``."""
+        return []
 
     def on_stopping(self) -> None:
         """The node is about to close its servers and its control socket."""

@@ -345,9 +345,10 @@ async def open_servers(options: UpOptions, node: Node, until_stop: contextlib.As
 
 
 def print_urls(urls: Mapping[str, str], lines: EventLines) -> None:
-    """Print the servers' URLs as text. Programs find them in the JSON event "ready"."""
+    """Print the URLs for clients as text. Programs find them in the JSON event "ready"."""
     for kind, url in urls.items():
-        lines.say(f"page: {url}" if kind == "web" else f"{kind.upper()} clients: {url}")
+        if kind != "web":  # its plugin describes it
+            lines.say(f"{kind.upper()} clients: {url}")
 
 
 async def _serve(
@@ -389,6 +390,9 @@ async def _serve(
             f"ready: {escape(node.name)} ({node.id.short}) of the mesh {escape(node.mesh_name)}, "
             f"at {', '.join(reached_at)}",
         )  # fmt: skip
+        for plugin in options.plugins:
+            for line in plugin.describe(lines.stdout):
+                lines.say(line)
         print_urls(urls, lines)
         if options.pair_code is not None:
             lines.say(PAIRED)

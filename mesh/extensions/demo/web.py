@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -11,11 +12,11 @@ from typing import Any
 from gossamer.mesh.cli.output.printer import Output
 from gossamer.mesh.cli.process.stopping import handle_signals
 from gossamer.mesh.control.async_client import AsyncClient
-from gossamer.mesh.control.errors import ControlError, Misused, NoNode
+from gossamer.mesh.control.errors import ControlError, NoNode
 from gossamer.mesh.extensions.demo import newsroom as demo_newsroom
 from gossamer.mesh.extensions.demo.nodes import Cluster, NodeProcess
-from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
-from gossamer.transport.address import is_loopback
+from gossamer.mesh.extensions.observe.cli.page import WebOptions, describe, open_page
+from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 
 NAMES = ("ann", "ben", "cal", "dan", "eve")
 TOPICS = ("tea", "tides", "bees", "maps", "glass", "bridges", "comets")
@@ -110,19 +111,20 @@ async def play(address: str, out: Output) -> None:
     """Run the mesh and its page until a signal arrives. Raises ``ControlError``."""
     options = WebOptions.read({"web": address, "web_write": True})
     over = asyncio.Event()
-    if not is_loopback(options.address or address):
-        raise Misused("the demo page has no authentication, so it is for this machine only", "use 127.0.0.1:PORT")
     task = asyncio.current_task()
     assert task is not None
     loop = asyncio.get_running_loop()
     handle_signals(over.set, lambda _: loop.call_soon_threadsafe(task.cancel))
     async with Cluster() as cluster:
         playground = Playground(cluster)
-        async with open_page(options, playground.locate, {"demo": playground.act}) as url:
+        async with open_page(options, playground.locate, {"demo": playground.act}) as page:
+            assert page is not None
+            page.unlock_with(lambda: OwnToken.kept_in(cluster.folder))
             out.note(f"Starting {len(NAMES)} real nodes on this machine.")
             await playground.start()
-            text = f"page: {url}\nKill, freeze or partition nodes there. Ctrl-C ends the demo and removes its files."
-            out.value({"event": "ready", "web": url, "folder": str(cluster.folder)}, text)
+            fields = {"web": page.url, "folder": str(cluster.folder), "token_file": page.token and page.token.file}
+            out.value({"event": "ready", **fields}, "\n".join(describe(page.url, page.token, sys.stdout)))
+            out.note("Kill, freeze or partition nodes there. Ctrl-C ends the demo and removes its files.")
             working = asyncio.create_task(playground.keep_busy())
             try:
                 await over.wait()

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from aiohttp import web
 from cryptography.x509 import load_der_x509_certificate
 
 from gossamer.mesh.extensions.http.admission import Admission, Limits, Refused
-from gossamer.mesh.extensions.http.callers import Anyone, Callers, Tokens
+from gossamer.mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens, bearer_token
 from gossamer.mesh.extensions.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
 from gossamer.mesh.extensions.http.request_checks import LOOPBACK_HOSTS
 from gossamer.mesh.extensions.http.tls import CLIENT, Certificates, Tls, name_in
@@ -21,16 +21,39 @@ from gossamer.transport.address import host_of, is_loopback
 # A page sends about 3 requests a second, and 25 when it loads. The control socket takes 512 at once, for all commands.
 LIMITS = Limits(requests_per_s=100.0, burst=1000, open_max=64, open_total_max=256)
 
-# Only "callers" need a token. "probes" also have no limits: a process whose probe is refused gets restarted.
-Audience: TypeAlias = Literal["callers", "anyone", "probes"]
+# "callers" need a token. So do "scrapers", unless they are on this machine and the server has only its own token.
+# "probes" also have no limits: a process whose probe is refused gets restarted.
+Audience: TypeAlias = Literal["callers", "scrapers", "anyone", "probes"]
 
 
 class Unprotected(ValueError):
-    """Other machines would reach the page, and it has neither tokens nor client certificates."""
+    """Other machines would reach the server, and it has neither tokens nor client certificates."""
+
+
+class Owner:
+    """Admits the holder of the token that a server has made for itself. That caller has no name."""
+
+    scheme = Tokens.scheme
+
+    def __init__(self) -> None:
+        self._tokens: Tokens | None = None
+
+    def accept(self, token: str) -> None:
+        """Set the token. The server listens before that, while its node looks for a data directory."""
+        self._tokens = Tokens({token: Caller("")})
+
+    async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
+        if self._tokens is not None:
+            return await self._tokens.identify(headers, scope)
+        if bearer_token(headers):
+            raise Refused(503, "the node is starting")  # 401 would sign out each open page at a restart
+        return None
 
 
 class Access:
     """The checks for a server at ``address``. ``hosts`` are further names under which it is reached, as NAME[:PORT].
+
+    Without ``tokens`` or client certificates it admits ``owner``. Without that too, it admits anyone, on loopback only.
 
     Raises ``Unprotected``, ``ValueError`` for an invalid host or token file, and ``OSError`` for an unreadable file.
     """
@@ -41,6 +64,7 @@ class Access:
         *,
         tokens: Path | None = None,
         tls: Tls | None = None,
+        owner: Owner | None = None,
         hosts: Iterable[str] = (),
         limits: Limits = LIMITS,
         option: str = "--web",
@@ -53,13 +77,18 @@ class Access:
             callers = Tokens.read(tokens)
         elif tls is not None and tls.clients is not None:
             callers = Certificates()
+        elif owner is not None:
+            callers = owner
         elif not self._is_local:
-            raise Unprotected(f"anyone who reaches {address} could read all tasks and state")
+            raise Unprotected(f"anyone who reaches {address} would be admitted")
+        self.admits_owner = callers is owner
         self._admission = Admission(callers, limits)
         self._named = {each.lower() for each in hosts}
         if wrong := sorted(each for each in self._named if not HOST.fullmatch(each)):
             raise ValueError(f"{option}-host {wrong[0]!r}: give NAME or NAME:PORT, such as mesh.example.com:8443")
-        self._hosts = {*LOOPBACK_HOSTS, host_of(address).lower(), *map(without_port, self._named)}
+        own_hosts = {*LOOPBACK_HOSTS, host_of(address).lower()}
+        self._further_hosts = {*map(without_port, self._named)} - own_hosts
+        self._hosts = own_hosts | self._further_hosts
         if not self._is_local:
             self._hosts.add(socket.gethostname().lower())
 
@@ -70,7 +99,7 @@ class Access:
         if audience == "probes":
             yield ""
             return
-        is_public = audience == "anyone"
+        is_public = audience == "anyone" or (audience == "scrapers" and self.admits_owner and self._is_direct(request))
         headers = {name.lower(): value for name, value in request.headers.items()}
         headers["authorization"] = headers.get("authorization", "").encode(errors="replace").decode()
         scope = {"client": (request.remote or "", 0), "state": {CLIENT: _certificate_name(request)}}
@@ -79,6 +108,10 @@ class Access:
             raise Refused(403, "this token is limited to a namespace, but the page needs an unrestricted one")
         with self._admission.opened(key):
             yield caller.name if caller is not None and self._admission.callers.scheme else ""
+
+    def _is_direct(self, request: web.Request) -> bool:
+        """Whether the server is on loopback, and the request is not for the name of a proxy."""
+        return self._is_local and without_port(request.headers.get("Host", "").lower()) not in self._further_hosts
 
     def _check_site(self, request: web.Request) -> None:
         """Check the host and the origin, against DNS rebinding and cross-site requests."""

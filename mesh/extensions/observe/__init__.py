@@ -17,7 +17,7 @@ MANIFEST = Manifest(
             "web",
             "cli.web:web",
             "Start here",
-            summary="Serve a live page of the mesh, beside a running node.",
+            summary="Print the link to a live page of the mesh, and serve it.",
             before="doctor",
         ),
         CommandEntry("trace", "cli.traces:trace", "Agents and tasks", reach="any member"),

@@ -46,7 +46,7 @@ def test_it_prints_no_password(url: str) -> None:
     assert hide_passwords(url) == url.replace("hunter2", "***")
 
 
-@pytest.mark.parametrize("wrong", ["--listen=0.0.0.0:1", "--web=0.0.0.0:1", "--secret-file=absent", "--restore=absent"])
+@pytest.mark.parametrize("wrong", ["--listen=0.0.0.0:1", "--web=8088", "--secret-file=absent", "--restore=absent"])
 def test_it_refuses_what_a_start_would(tmp_path: Path, wrong: str) -> None:
     done = process(Nodes(tmp_path).home, "up", "--check", wrong)
     assert done.returncode and not done.stdout and len(done.stderr.splitlines()) == 1, done

@@ -29,6 +29,7 @@ from gossamer.mesh.extensions.agents.cli.crew_file import Crew, Role, node_names
 from gossamer.mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
 from gossamer.transport.address import join_address, read_advertised, split_address
 from gossamer.transport.backoff import Backoff
+from gossamer.transport.system.console import relay_environment
 from gossamer.transport.system.processes import ChildProcess
 from gossamer.transport.system.service_manager import child_environment, send_reload_signal
 
@@ -171,7 +172,7 @@ def members_of(
     grace = {} if grace_s is None else {GRACE_VARIABLE: str(grace_s)}  # only one that is given applies to handlers
     for at, (name, role) in enumerate(crew.agents.items()):
         environment = {
-            **child_environment(), **grace, **role.env, NODE_VARIABLE: nodes.encode(),
+            **child_environment(), **relay_environment(), **grace, **role.env, NODE_VARIABLE: nodes.encode(),
             AGENT_VARIABLE: AgentSettings(name, crew.namespace, crew.callers(name), role.config).encode(),
         }  # fmt: skip
         try:

@@ -32,8 +32,9 @@ from gossamer.mesh.control.server import ControlServer
 from gossamer.mesh.extensions.brokers.ends import Ends
 from gossamer.mesh.extensions.brokers.errors import RouteStopped
 from gossamer.mesh.extensions.brokers.via import digest
-from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.extensions.observe.cli.page import Page, WebOptions, describe, open_page
 from gossamer.mesh.extensions.observe.web.own_node import OwnNode
+from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 from gossamer.mesh.node import Node
 from gossamer.transport.tasks import cancel_and_wait
 
@@ -109,12 +110,13 @@ async def _start(options: UpOptions) -> Node:
 
 
 @asynccontextmanager
-async def _shown_on_page(node: Node, own: OwnNode, over: asyncio.Event) -> AsyncIterator[None]:
+async def _shown_on_page(node: Node, page: Page, own: OwnNode, over: asyncio.Event) -> AsyncIterator[None]:
     """Serve a control socket for the live page. It is not announced, so commands still find the local node."""
     with TemporaryDirectory(prefix="gossamer-bridge-") as folder:
         server = ControlServer(node, Path(folder), leave=over.set, version=own_version())
         try:
             await server.start()
+            page.unlock_with(lambda: OwnToken.kept_in(Path(node._data or folder)))
             own.on_ready(Path(folder), node.metrics)
             yield
         finally:
@@ -137,7 +139,7 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         opened.push_async_callback(cancel_and_wait, tasks)
         opened.push_async_callback(stop_node, node, options, lines)
         if page:
-            await opened.enter_async_context(_shown_on_page(node, own, over))
+            await opened.enter_async_context(_shown_on_page(node, page, own, over))
         facts = node.events()
         printer = EventPrinter(node, lines)
         route = node.bridge(ends[0], ends[1], rejected=ends[2])
@@ -146,10 +148,11 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         report_ready()
         lines.event(
             {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "route": route.name,
-             **({"web": page} if page else {})},
-            f"ready: {escape(route.name)}, as {escape(node.name)} of the mesh {escape(node.mesh_name)}"
-            + (f"; page: {page}" if page else ""),
+             **({"web": page.url, "token_file": page.token and page.token.file} if page else {})},
+            f"ready: {escape(route.name)}, as {escape(node.name)} of the mesh {escape(node.mesh_name)}",
         )  # fmt: skip
+        for line in describe(page.url, page.token, lines.stdout) if page else ():
+            lines.say(line)
         ended = asyncio.create_task(route.wait())
         stopped = asyncio.create_task(over.wait())
         tasks += [ended, stopped, asyncio.create_task(printer.print_events(facts))]

@@ -14,7 +14,7 @@ from gossamer.mesh.control.errors import ControlError, Misused
 from gossamer.transport.address import is_loopback, read_address
 
 if TYPE_CHECKING:
-    from gossamer.mesh.extensions.http.access import Access
+    from gossamer.mesh.extensions.http.access import Access, Owner
     from gossamer.mesh.extensions.http.admission import Limits
 
 
@@ -24,7 +24,7 @@ class ServerOptions:
 
     option: ClassVar[str]  # gives the address, and begins the names of the other options
     subject: ClassVar[str]
-    exposed: ClassVar[str]  # what a caller can do
+    exposed: ClassVar[str]  # what a caller can do, if the server has no token of its own
 
     address: str | None = None
     tokens: Path | None = None
@@ -66,7 +66,7 @@ async def listening(
         yield url
 
 
-def read_access(options: ServerOptions, address: str, limits: Limits) -> Access:
+def read_access(options: ServerOptions, address: str, limits: Limits, owner: Owner | None = None) -> Access:
     """Read the files of tokens and certificates. Raises ``ControlError``."""
     from gossamer.mesh.extensions.http.access import Access, Unprotected
     from gossamer.mesh.extensions.http.tls import Tls
@@ -77,7 +77,9 @@ def read_access(options: ServerOptions, address: str, limits: Limits) -> Access:
         raise Misused(f"{option}-tls-key and {option}-client-ca need {option}-tls-cert", remedy)
     try:
         tls = Tls(options.tls_cert, options.tls_key, clients=options.client_ca) if options.tls_cert else None
-        return Access(address, tokens=options.tokens, tls=tls, hosts=options.host, limits=limits, option=option)
+        return Access(
+            address, tokens=options.tokens, tls=tls, owner=owner, hosts=options.host, limits=limits, option=option
+        )
     except Unprotected:
         remedy = f"use 127.0.0.1, or add {option}-tokens FILE (gossamer secret > FILE makes one) or {option}-client-ca"
         raise Misused(f"{option}: anyone who reaches {address} could {options.exposed}", remedy) from None

@@ -1,4 +1,4 @@
-"""The read-only control requests that only the live page uses."""
+"""The control requests that only the live page and ``gossamer web`` use."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ import heapq
 from dataclasses import asdict
 from typing import Any
 
+import msgspec
+
 from gossamer.mesh.base.excerpts import PREVIEW_CHARS, excerpt
 from gossamer.mesh.base.extensions import entry_points, load
-from gossamer.mesh.control.node_requests import Explain, Members, Status
+from gossamer.mesh.control.node_requests import Explain, Members, Process, Status
 from gossamer.mesh.control.state_requests import Key, SpaceQuery
 from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, Limit, NotSo
 from gossamer.mesh.core.diagnosis import diagnose
@@ -24,6 +26,20 @@ MEASURED_OPERATIONS_MAX = 10_000
 VALUE_CHARS = 100_000  # length of a value that is shown by itself
 PREVIEWED_BYTES_MAX = 64 << 10  # a larger value is read only when it is opened
 CONFLICTS_MAX = 100  # in one answer, which also has their number
+
+
+class PageUrl(ControlRequest, frozen=True, tag="page-url"):
+    """The URL of the page that this node serves with its own token, or None."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return WebExtension.of(node).url
+
+
+class PageToken(ControlRequest, frozen=True, tag="page-token"):
+    """The node's ``OwnToken``. The node writes the file, so that it stays that user's if root asks."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return msgspec.structs.asdict(WebExtension.of(node).token(Process.of(node).data))
 
 
 class Topology(ControlQuery, frozen=True, tag="topology"):

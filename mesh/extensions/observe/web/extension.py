@@ -1,4 +1,4 @@
-"""Collects the mesh topology for the live page, on any node. It is idle until a page requests it."""
+"""What any node has for the live page: the mesh's topology, and a token. It is idle until a page requests them."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
+    from gossamer.mesh.extensions.observe.web.own_token import OwnToken
     from gossamer.mesh.extensions.observe.web.survey import Survey
 
 LINKS = "mesh/links"  # a request to a member: its ``Report``
@@ -20,6 +23,8 @@ class WebExtension(Extension):
 
     def __init__(self) -> None:
         self._survey: Survey | None = None
+        self._token: OwnToken | None = None
+        self.url: str | None = None  # of the page in this node's process, if the node's own token opens it
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -34,6 +39,14 @@ class WebExtension(Extension):
 
             self._survey = Survey(self.context, LINKS)
         return self._survey
+
+    def token(self, folder: Path) -> OwnToken:
+        """The node's own token. The first call reads it from ``folder``, or makes it there."""
+        if self._token is None:
+            from gossamer.mesh.extensions.observe.web.own_token import OwnToken
+
+            self._token = OwnToken.kept_in(folder)
+        return self._token
 
     async def _on_links(self, _: Request[None]) -> Any:
         return self.survey.own_report().as_body()

@@ -57,7 +57,7 @@ class _Routes:
         app = web.Application(client_max_size=REQUEST_BYTES_MAX)
         app.router.add_get("/healthz", self._checked(self._health, "probes"))
         app.router.add_get("/readyz", self._checked(self._readiness, "probes"))
-        app.router.add_get("/metrics", self._checked(self._metrics))
+        app.router.add_get("/metrics", self._checked(self._metrics, "scrapers"))
         app.router.add_post("/api/{name}", self._checked(self._request))
         app.router.add_get("/{file:.*}", self._checked(self._file, "anyone"))
         return app

@@ -96,8 +96,8 @@ async def test_a_caller_of_the_page_has_the_rights_of_its_name(hall: Hall, tmp_p
     writes |= {"task-submit": {"name": "approve"}}
     writes |= {"task-wish": {"id": (await hall.node.submit("approve")).id, "want": "cancel"}}
     try:
-        async with open_page(options, lambda: tmp_path) as url, aiohttp.ClientSession(headers=BEARER) as http:
-            page = Served([hall.node], control, url, http)
+        async with open_page(options, lambda: tmp_path) as opened, aiohttp.ClientSession(headers=BEARER) as http:
+            page = Served([hall.node], control, opened.url, http)
             assert (await page.post("topology"))[1]["members"][0]["role"] == "writer"
             for status in (403, 200):
                 for name, fields in writes.items():

@@ -67,7 +67,7 @@ async def test_the_page_shows_the_machines_and_their_text_as_text(tmp_path):
         async with attached(devtools) as tab, served(tmp_path, names=("desk", "laptop")) as page:
             DaskExtension.of(page.nodes[1]).budget = Budget(cores_max=4, resources=f"{markup}=1")
             page.nodes[1].add(machine.agent)
-            await tab.open(page.url)
+            await page.open(tab)
             await tab.use(".side a", "Dask")
             for text in ("laptop", "idle", "32.0 GiB", "2026.1", f"{markup}=1"):
                 await tab.shows("#dask-machines td", text)

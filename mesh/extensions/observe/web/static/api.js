@@ -40,12 +40,33 @@ export class Failure extends Error {
   }
 }
 
-export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+// A typed token ends with its tab. That of a link stays, so that bookmarks and new tabs open too.
+// A cookie would also go to the servers of other users, on other ports of this host.
+const storedToken = () => sessionStorage.getItem(TOKEN) ?? localStorage.getItem(TOKEN);
 
-export function setToken(token) {
-  if (token) sessionStorage.setItem(TOKEN, token);
-  else sessionStorage.removeItem(TOKEN);
+export const hasToken = () => storedToken() !== null;
+
+/** The token in a link that a node has printed, or undefined. */
+export const tokenIn = (text) => text.match(/#token=([\w-]+)$/)?.[1];
+
+export function signIn(token) {
+  sessionStorage.setItem(TOKEN, token);
   location.reload();
+}
+
+export function signOut() {
+  for (const storage of [sessionStorage, localStorage]) storage.removeItem(TOKEN);
+  location.reload();
+}
+
+/** Moves the token out of the address, which people copy and share. Returns whether there was one. */
+export function takeTokenOfLink() {
+  const token = tokenIn(location.hash);
+  if (!token) return false;
+  sessionStorage.removeItem(TOKEN);
+  localStorage.setItem(TOKEN, token);
+  history.replaceState(null, "", "#/");
+  return true;
 }
 
 function withLargeIntegers(_, value) {
@@ -58,7 +79,7 @@ async function ask(name, fields, limitMs, stopped) {
   const late = AbortSignal.timeout(limitMs);
   const signal = stopped ? AbortSignal.any([stopped, late]) : late;
   const headers = { "Content-Type": "application/json" };
-  if (hasToken()) headers.Authorization = `Bearer ${sessionStorage.getItem(TOKEN)}`;
+  if (hasToken()) headers.Authorization = `Bearer ${storedToken()}`;
   let response, text;
   try {
     response = await fetch(`api/${name}`, { method: "POST", headers, body: JSON.stringify(fields), signal });

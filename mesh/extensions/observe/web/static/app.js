@@ -1,7 +1,7 @@
 // The frame of the page: navigation, sign-in, theme, and whether the node answers.
 
 import { Agents, Offer } from "./agents.js";
-import { Session, events, hasToken, setToken, useLive } from "./api.js";
+import { Session, events, hasToken, signIn, signOut, takeTokenOfLink, tokenIn, useLive } from "./api.js";
 import { DeadLetters, Routes } from "./bridges.js";
 import { DASK_AGENT, Dask } from "./dask.js";
 import { Archived, History } from "./history.js";
@@ -130,7 +130,7 @@ function Frame({ session }) {
           ${[status.data?.join_state, session.caller, session.may_write ? "may write" : "read-only", status.data?.version].filter(Boolean).join(" · ")}
         </p>
         <${ThemeButton} />
-        ${hasToken() && html`<button class="quiet" onClick=${() => setToken("")}>Sign out</button>`}
+        ${hasToken() && html`<button class="quiet" onClick=${signOut}>Sign out</button>`}
       </footer>
     </aside>
     <main ref=${main} tabindex="-1" class=${status.error ? "outdated" : null}
@@ -152,14 +152,18 @@ function Frame({ session }) {
 function SignIn() {
   function submit(event) {
     event.preventDefault();
-    setToken(event.target.elements.token.value.trim());
+    const text = event.target.elements.token.value.trim();
+    signIn(tokenIn(text) ?? text);
   }
   return html`<form class="card sign-in" onSubmit=${submit}>
     <img src="icon.svg" alt="" width="44" height="44" />
     <h1>Sign in to gossamer</h1>
     ${hasToken() && html`<${Notice} tone="bad">This token was not accepted.<//>`}
     <label>Token <input name="token" type="password" required autofocus pattern="[ -~]+" /></label>
-    <p class="hint">One from the file of <code>--web-tokens</code>. It is kept until you close this tab.</p>
+    <p class="hint">
+      Run <code>gossamer web</code> in a terminal on the node's machine, and open or paste its link.
+      ${" "}If the page was started with <code>--web-tokens</code>, paste one of those.
+    </p>
     <button class="primary">Sign in</button>
   </form>`;
 }
@@ -178,4 +182,6 @@ function App() {
   return needsToken ? html`<${SignIn} />` : html`<${Connected} />`;
 }
 
+takeTokenOfLink();
+addEventListener("hashchange", () => takeTokenOfLink() && location.reload());
 render(html`<${App} />`, document.body.appendChild(document.createElement("div")));

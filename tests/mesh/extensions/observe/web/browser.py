@@ -82,6 +82,11 @@ class Tab:
     async def open(self, url: str) -> None:
         await self.send("Page.navigate", url=url)
 
+    async def follow(self, url: str, token: str) -> None:
+        """Open the link to a live page, and wait until that has signed in."""
+        await self.open(f"{url}#token={token}")
+        await self.until(f"location.href === {json.dumps(url + '#/')} && Boolean(document.querySelector('.side'))")
+
     async def shows(self, selector: str, text: str = "") -> None:
         """Wait for such an element that contains ``text``."""
         await self.until(f"Boolean({_first(selector, text)})")

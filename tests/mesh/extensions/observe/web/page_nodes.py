@@ -14,7 +14,13 @@ import aiohttp
 from gossamer import Agent, Node
 from gossamer.mesh.control.server import ControlServer
 from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 from tests.lan.lan import NEVER_S
+from tests.mesh.extensions.observe.web.browser import Tab
+
+
+def bearer(token: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {token}"}
 
 
 @dataclass
@@ -22,7 +28,14 @@ class Served:
     nodes: list[Node]
     control: ControlServer
     url: str
-    http: aiohttp.ClientSession
+    http: aiohttp.ClientSession  # it sends ``token``
+    token: str = ""  # the node's own, unless the page has other callers
+
+    async def open(self, tab: Tab, view: str = "") -> None:
+        """Follow the link that a terminal would get, and go to ``view``."""
+        await tab.follow(self.url, self.token)
+        if view:
+            await tab.open(f"{self.url}#/{view}")
 
     async def post(self, name: str, fields: Any = None, **options: Any) -> tuple[int, Any]:
         """The status and the JSON of the answer to a request of the page."""
@@ -59,6 +72,9 @@ async def served(
         control = ControlServer(nodes[0], folder, leave=lambda: None, version="0")
         await control.start()
         opened.push_async_callback(control.stop)
-        url = await opened.enter_async_context(open_page(WebOptions(address="127.0.0.1:0", **options), lambda: folder))
-        assert url is not None
-        yield Served(nodes, control, url, await opened.enter_async_context(aiohttp.ClientSession()))
+        page = await opened.enter_async_context(open_page(WebOptions(address="127.0.0.1:0", **options), lambda: folder))
+        assert page is not None
+        page.unlock_with(lambda: OwnToken.kept_in(folder))
+        token = page.token.token if page.token else ""
+        http = await opened.enter_async_context(aiohttp.ClientSession(headers=bearer(token) if token else {}))
+        yield Served(nodes, control, page.url, http, token)

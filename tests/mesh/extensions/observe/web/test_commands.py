@@ -53,7 +53,6 @@ def status_of(url: str) -> int:
         ({"web_write": True}, "add --web HOST:PORT"),
         ({"web": "127.0.0.1:0", "web_host": ("https://mesh.example",)}, "NAME:PORT"),
         ({"web": "8088"}, "127.0.0.1:8088"),
-        ({"web": "0.0.0.0:0"}, "--web-tokens"),
         ({"web": "127.0.0.1:0", "web_client_ca": Path("ca.pem")}, "need --web-tls-cert"),
         ({"web": "127.0.0.1:0", "web_tokens": Path("no-such-file")}, "no-such-file"),
         ({"web": "127.0.0.1:0", "web_tls_cert": Path(__file__)}, "no certificate"),

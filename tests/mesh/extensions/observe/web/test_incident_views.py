@@ -60,14 +60,14 @@ async def test_an_operator_finds_and_ends_the_trouble_on_a_phone(tab: Tab, tmp_p
             ("dead-letters", "No dead letters"),
             ("routes", "stopped"),
         ):
-            await tab.open(f"{page.url}#/{view}")
+            await page.open(tab, view)
             await shows_as_text(tab, f"#{view}", text)
         await tab.use("button", "Dismiss")
         await tab.counts("#routes .card", 1)
-        await tab.open(f"{page.url}#/agents")
+        await page.open(tab, "agents")
         await shows_as_text(tab, "td", "2 (100%)")
 
-        await tab.open(f"{page.url}#/task?id=order-7")
+        await page.open(tab, "task?id=order-7")
         await tab.until(f"location.hash.includes('{hanging.id}')")
         await tab.use("#running summary", marked("step"))
         await shows_as_text(tab, "#running pre", "in fetch_prices")
@@ -78,7 +78,7 @@ async def test_an_operator_finds_and_ends_the_trouble_on_a_phone(tab: Tab, tmp_p
         await tab.press("Enter")
         await tab.shows("#result", "17")
 
-        await tab.open(f"{page.url}#/tasks")
+        await page.open(tab, "tasks")
         await tab.shows("#tasks", "no agent offers")
         for command, report in (("Retry 2", "2 of 2 tasks retried."), ("Cancel 1", "1 of 1 task canceled.")):
             await tab.focus("th input")

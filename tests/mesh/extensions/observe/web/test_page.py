@@ -18,6 +18,7 @@ from gossamer.mesh.cli.__main__ import run
 from gossamer.mesh.extensions.demo.nodes import Cluster
 from gossamer.mesh.extensions.demo.web import Playground
 from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
+from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab, attached, chromium
@@ -25,6 +26,7 @@ from tests.mesh.extensions.observe.web.page_nodes import served
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="needs Chromium: apt-get install chromium")]
 
+TOKEN = "0123456789abcdef"
 LARGE = 2**53 + 1  # JavaScript would round it
 
 
@@ -48,8 +50,10 @@ async def test_a_kill_a_partition_and_a_heal_appear(tab: Tab) -> None:
     async with Cluster() as cluster:
         playground = Playground(cluster, ("ann", "ben", "cal"))
         await playground.start()
-        async with open_page(WebOptions(address="127.0.0.1:0"), playground.locate, {"demo": playground.act}) as url:
-            await tab.open(str(url))
+        async with open_page(WebOptions(address="127.0.0.1:0"), playground.locate, {"demo": playground.act}) as page:
+            assert page is not None
+            page.unlock_with(lambda: OwnToken(TOKEN, None))
+            await tab.follow(page.url, TOKEN)
             await tab.counts(".graph .rtt", 3)  # one of the links is not ann's own
 
             await tab.use("[aria-label='Partition cal']")
@@ -97,7 +101,7 @@ async def test_a_question_is_answered_in_the_form_of_its_schema(tab: Tab, tmp_pa
         return await ctx.ask("What do we send?", {"stock": LARGE, "to": "a\u202eb"}, returns=Order)
 
     async with served(tmp_path, [agent], ("ann", "ben"), write=True) as page:
-        await tab.open(page.url)
+        await page.open(tab)
         task = await page.nodes[0].submit(order)
         await tab.use(".side a", "Inbox")
         await tab.shows(".question pre", str(LARGE))
@@ -141,7 +145,7 @@ async def test_a_task_is_submitted_and_steered(tab: Tab, tmp_path: Path) -> None
             yield each
 
     async with served(tmp_path, [agent], write=True) as page:
-        await tab.open(page.url + "#/agents")
+        await page.open(tab, "agents")
         for name, number, outcome in (("count", "3", "[0, 1, 2]"), ("grind", "7", "Submitted")):
             await tab.use(".side a", "Agents")
             await tab.use("td a", name)
@@ -149,7 +153,7 @@ async def test_a_task_is_submitted_and_steered(tab: Tab, tmp_path: Path) -> None
             await tab.type(number)
             await tab.press("Enter")
             await tab.shows("#try", outcome)
-        await tab.open(page.url + "#/tasks?state=failed")
+        await page.open(tab, "tasks?state=failed")
         await tab.use("#tasks a", "grind")
         await tab.shows("#error pre", "in grind")
         for button, state in (("Retry", "scheduled"), ("Pause", "paused"), ("Resume", "scheduled"), ("Cancel", "")):
@@ -173,7 +177,7 @@ async def test_a_double_click_counts_once_and_a_closed_question_says_so(tab: Tab
         await ctx.ask("Good?", returns=str)
 
     async with served(tmp_path, [agent], write=True) as page:
-        await tab.open(page.url + "#/offer?agent=desk&kind=task&name=review")
+        await page.open(tab, "offer?agent=desk&kind=task&name=review")
         for count in (1, 2):
             await tab.click("#try button", "Submit", count=count)
             await tab.shows("#try", "Submitted")
@@ -202,7 +206,7 @@ async def test_the_holders_of_a_partial_space_appear_in_the_page_and_in_status(
 ) -> None:
     async with served(tmp_path, names=("ann", "ben")) as page:
         await page.nodes[1].space(marked("orders"), replicas=2).ready()
-        await tab.open(page.url + "#/state")
+        await page.open(tab, "state")
         await tab.shows("#holders", "ann, ben")
         await tab.shows("#holders", marked("orders"))
         await asyncio.to_thread(run, ["status", "--data", str(tmp_path)])
@@ -211,7 +215,7 @@ async def test_the_holders_of_a_partial_space_appear_in_the_page_and_in_status(
 
 async def test_a_node_that_does_not_answer_is_not_live(tab: Tab, tmp_path: Path) -> None:
     async with served(tmp_path) as page:
-        await tab.open(page.url + "#/state")
+        await page.open(tab, "state")
         await tab.shows(".pulse", "Live")
         await tab.evaluate("window.real = AbortSignal.timeout; AbortSignal.timeout = () => AbortSignal.abort()")
         await tab.evaluate(REFRESH)
@@ -244,7 +248,7 @@ async def test_markup_stays_text_in_every_view_which_fits_a_phone(tab: Tab, tmp_
             each.space(marked("space")).register(marked("key")).set(marked(f"value of {each.name[:3]}"))
         task = await page.nodes[0].submit(work, {"text": marked("argument")})
         await tab.resize(360)
-        await tab.open(page.url)
+        await page.open(tab)
         for selector, text, expected in (
             (".side a", "Mesh", ["node"]),
             (".side a", "Inbox", ["question", "task"]),
@@ -306,7 +310,7 @@ async def test_charts_add_up_members_that_sample_at_different_moments(tab: Tab, 
         {"end_ms": 85_000, "series": {"calls_per_s": [20], "latency_s": [2]}},
     ]
     async with served(tmp_path) as page:
-        await tab.open(page.url)
+        await page.open(tab)
         await tab.shows("#history")
         given = str(members).replace("None", "null")
         script = f"['calls_per_s', 'latency_s'].map(name => combined({given}, name, 10000, 4))"
@@ -318,7 +322,7 @@ async def test_the_voters_appear_with_their_leader(tab: Tab, tmp_path: Path) -> 
     with Nodes(tmp_path) as nodes:
         await asyncio.to_thread(nodes.start, "ann", "--web", "127.0.0.1:0", program=None)
         nodes.json("voters", "found", "ann")
-        await tab.open(nodes.ready["ann"]["web"])
+        await tab.follow(nodes.ready["ann"]["web"], OwnToken.kept_in(Path(nodes.ready["ann"]["data"])).token)
         await tab.shows("[id^=voters]", "ann leads, term")
         await tab.shows("#doctor", "lag: ann 0")
 
@@ -337,10 +341,10 @@ async def test_the_history_has_forgotten_tasks_as_text(tab: Tab, tmp_path: Path)
         for fails in (False, True):
             with suppress(TaskFailed):
                 await (await site.nodes[0].submit(marked("name"), {"fails": fails}))
-        await tab.open(f"{site.url}#/history?state=failed")
+        await site.open(tab, "history?state=failed")
         await tab.shows("#archive .error", marked("error"))
         await tab.counts("#archive tbody tr", 1)
-        await tab.open(f"{site.url}#/history?state=completed&since=1h")
+        await site.open(tab, "history?state=completed&since=1h")
         await tab.shows("#archive .badge", "completed")
         await tab.use("#archive a", marked("name"))
         await tab.shows("#result", str(LARGE))

@@ -26,13 +26,9 @@ from gossamer.mesh.extensions.observe.web.own_node import OwnNode
 from gossamer.mesh.extensions.observe.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.certificates import Authority
-from tests.mesh.extensions.observe.web.page_nodes import served
+from tests.mesh.extensions.observe.web.page_nodes import bearer, served
 
 TOKEN = "0123456789abcdef"
-
-
-def bearer(token: str) -> dict[str, str]:
-    return {"Authorization": f"Bearer {token}"}
 
 
 async def test_other_sites_are_refused(tmp_path: Path) -> None:
@@ -83,7 +79,7 @@ async def test_probes_need_no_host_and_are_not_limited(tmp_path: Path, monkeypat
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:1", "*:1", "[::]:1", "192.0.2.1:1", "mesh.example:1"])
-def test_an_address_beyond_loopback_needs_callers(address: str) -> None:
+def test_a_server_without_a_token_of_its_own_needs_callers_beyond_loopback(address: str) -> None:
     with pytest.raises(Unprotected):
         Access(address)
 

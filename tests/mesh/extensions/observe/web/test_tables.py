@@ -77,8 +77,8 @@ async def test_a_caller_sees_the_tables_of_a_private_space_only_with_a_grant(tmp
         options = WebOptions(address="127.0.0.1:0", tokens=tokens)
         fields = {"space": "hr/pay", "table": "sales", "statement": "SELECT * FROM sales"}
         try:
-            async with open_page(options, lambda: tmp_path) as url, aiohttp.ClientSession(headers=BEARER) as http:
-                page = Served([hall.node], control, str(url), http)
+            async with open_page(options, lambda: tmp_path) as opened, aiohttp.ClientSession(headers=BEARER) as http:
+                page = Served([hall.node], control, opened.url, http)
                 for status in (403, 200):
                     for name in ("space-tables", "table-records", "sql-preview"):
                         assert (await page.post(name, fields))[0] == status
@@ -127,7 +127,7 @@ async def test_a_table_is_browsed_and_a_query_follows_its_changes(tab: Tab, tmp_
         node.table(marked("table"), Sale)[marked("id")] = Sale(marked("item") + "\u202e" + "x" * 500, LARGE)
         sales = node.table("sales", Sale)
         await tab.resize(360)
-        await tab.open(page.url)
+        await page.open(tab)
         await tab.use(".side a", "State")
         await tab.use(".segments a", "Tables")
         await tab.use("#tables a", marked("table"))
@@ -153,7 +153,7 @@ async def test_a_table_is_browsed_and_a_query_follows_its_changes(tab: Tab, tmp_
 async def test_the_page_shows_the_command_that_gives_it_a_model(tab: Tab, tmp_path: Path) -> None:  # noqa: F811
     async with served(tmp_path, names=("ann", "ben")) as page:
         page.nodes[1].table("ben's sales", Sale)["a"] = Sale("tea")
-        await tab.open(page.url)
+        await page.open(tab)
         await tab.use(".side a", "State")
         await tab.use(".segments a", "Tables")
         await tab.use("#tables a", "ben's sales")
