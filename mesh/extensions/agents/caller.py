@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Gene
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
-from itertools import chain, count
+from itertools import count
 from math import inf
 from typing import Any, Generic, Protocol
 
@@ -25,7 +25,7 @@ from gossamer.mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from gossamer.mesh.base.retry_hints import rate_limit_s
+from gossamer.mesh.base.retry_hints import is_fatal, rate_limit_s
 from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from gossamer.mesh.extensions.agents.breakers import Breakers
@@ -347,9 +347,6 @@ class Caller:
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
         usable = (not tries.asked and self._subset(selector)) or self.usable(selector)
-        step_try = tries.step_try if selector.conversation is None else None
-        if step_try is not None and step_try.declined_by:
-            usable = [offer for offer in usable if _handler(offer) not in step_try.declined_by] or usable
         left = {key: each for each in usable if (key := key_of(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
@@ -371,22 +368,9 @@ class Caller:
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
             key = self.balancer.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
-        if step_try is not None and self._has_untried(selector, step_try, besides=left[key]):
-            step_try.replaceable.add(_handler(left[key]))
         if tries.assignment is not None:
             tries.assignment.assign(left[key])
         return left[key]
-
-    def _has_untried(self, selector: Selector, step_try: CurrentTry, besides: Offer) -> bool:
-        """Return whether another provider has not raised ``Fatal``. It may be restarting, or not ready yet."""
-        wanted = selector.namespace, selector.capability, selector.agent
-        return any(
-            _handler(offer) != _handler(besides)
-            and _handler(offer) not in step_try.declined_by
-            and selector.match(offer) is not None
-            and may_call(self._own(selector), offer[1])
-            for offer in chain(self._directory.offers(*wanted), self._directory.withdrawn_offers(*wanted))
-        )
 
     def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:
         """Return the providers that keep failing, and are not due for a trial."""
@@ -564,7 +548,7 @@ class Caller:
         if isinstance(failed, SAFE):
             return
         may = retries if retries is not None else RETRIES if offer[2].idempotent else 0
-        if isinstance(failed, HandlerFailed) and retries is None:
+        if isinstance(failed, HandlerFailed) and (retries is None or is_fatal(failed)):
             raise failed  # it would most likely fail elsewhere too
         if isinstance(failed, AnswerLost | HandlerFailed) and tries.repeated < may:
             tries.repeated += 1
@@ -579,7 +563,8 @@ class Caller:
     def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
         """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
-        has_failed = isinstance(outcome, FAILURES) and rate_limit_s(outcome) is None
+        # ``Fatal`` blames the call, and a rate limit the service behind the provider.
+        has_failed = isinstance(outcome, FAILURES) and rate_limit_s(outcome) is None and not is_fatal(outcome)
         has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID, RETRY_AFTER)
         took_ns = now - started_ns if has_failed or has_succeeded else None
         self.balancer.ended(key_of(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
@@ -721,11 +706,6 @@ def _received(transfer: Transfer, offer: Offer) -> Any:
     if transfer.results.empty():
         raise HandlerFailed(offer[0], offer[2].name, "malformed response: the announced result was not sent")
     return transfer.results.get_nowait()
-
-
-def _handler(offer: Offer) -> tuple[NodeId, str]:
-    node, entry, capability = offer
-    return node, handler_name(entry.namespace, entry.name, capability.name)
 
 
 def _work(offer: Offer) -> tuple[str, str]:

@@ -18,7 +18,6 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from typing import NamedTuple
 
 import msgspec
 
@@ -43,13 +42,6 @@ log = logging.getLogger("gossamer.agents")
 Offer = tuple[NodeId, AgentEntry, Capability]
 
 _node_of = lru_cache(4096)(NodeId.parse)
-
-
-class _Withdrawn(NamedTuple):
-    """The agents of a node that has removed its record, as it does when it stops."""
-
-    entries: list[AgentEntry]
-    until: float  # they are remembered
 
 
 def _named_offer(node: NodeId, entry: AgentEntry, function: str) -> Offer:
@@ -189,7 +181,6 @@ class Directory:
             tuple[str, str], list[tuple[NodeId, AgentEntry]]
         ] = {}  # by namespace and name, as of ``_offers``
         self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
-        self._withdrawn: dict[NodeId, _Withdrawn] = {}  # see ``withdrawn_offers``
         self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
         self.watchers.add(context.progress.notify)
         self._sections: dict[tuple[Context, str], Section] = {}
@@ -234,13 +225,10 @@ class Directory:
                 each.publish(self._own)
 
     def _merge(self, node: NodeId) -> None:
-        before = self._entries.pop(node, None)
+        self._entries.pop(node, None)
         sections = [section for section in self._sections.values() if node in section.entries]
         if found := [entry for section in sections for entry in section.listed(node, section.entries[node])]:
             self._entries[node] = found
-            self._withdrawn.pop(node, None)
-        elif before and (peer := self.member(node)) is not None and peer.has_disk:
-            self._withdrawn[node] = _Withdrawn(before, until=self._clock() + LISTED_S)
         self._offers = None
         self.watchers()
 
@@ -251,7 +239,6 @@ class Directory:
                 await asyncio.sleep(PRUNE_EVERY_S)
             for each in self._sections.values():
                 each.expire()
-            self._withdrawn = {node: each for node, each in self._withdrawn.items() if each.until > self._clock()}
             if self._should_renew():
                 with suppress(MeshError, ValueError):  # writing to disk failed, or the last generation is reached
                     await self._context.root.renew_space(SPACE)
@@ -318,20 +305,6 @@ class Directory:
         if agent is None:
             return self._offers.get((namespace, function), [])
         return [_named_offer(node, entry, function) for node, entry in self._named.get((namespace, agent), [])]
-
-    def withdrawn_offers(self, namespace: str, function: str, agent: str | None = None) -> Iterator[Offer]:
-        """Like ``offers``, for the nodes that may be restarting: they have removed their records within ``LISTED_S``.
-
-        A node without a disk is left out. It returns as another member, so it would be awaited in vain.
-        """
-        for node, (entries, until) in self._withdrawn.items():
-            for entry in entries:
-                if entry.namespace != namespace or until <= self._clock():
-                    continue
-                if agent is None:
-                    yield from ((node, entry, each) for each in entry.capabilities if each.name == function)
-                elif entry.name == agent:
-                    yield _named_offer(node, entry, function)
 
     def records(self) -> Iterator[AgentRecord]:
         """All agents, in the order of their names. Those of a node that has left, or that has not answered for
