@@ -112,14 +112,15 @@ class Work:
         - ``arguments``: a dict by parameter name.
         - ``timeout``: the time limit in seconds, or None.
         - ``retries``: how often a call that may have run is repeated at another provider. The default is 2 if the
-          capability is idempotent, else 0.
+          capability is idempotent, else 0. It is never repeated after ``Fatal``.
         - ``stream``: return an async iterator over the items that the function yields.
         - ``version``: call only providers of this version.
         - ``tags``: prefer the providers that have most of these tags.
         - ``agent``: call only agents of this name. ``capability`` may then also name a function that was registered
           with ``@agent.on``.
         - ``conversation``: make this call a turn of that ``Conversation``.
-        - ``key``: an idempotency key, as in ``request``.
+        - ``key``: an idempotency key, as in ``request``. The call and its repeats go to the provider that the key
+          selects, even if that is full or not ready, as long as the providers stay the same.
         - ``returns``: the type of the result, or of each item of a stream. The default is plain values.
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,

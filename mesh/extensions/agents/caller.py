@@ -72,6 +72,7 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     version: str | None = None
     tags: Sequence[str] = ()
     conversation: Conversation | None = None
+    key: str = ""  # an idempotency key
     is_external: bool = False  # for a client or a command, which may call all agents
     acting_for: str = ""  # see ``Ask``
     folder_versions: Container[str] | None = None  # versions that a job accepts: see ``JobVersions``
@@ -192,7 +193,7 @@ class Caller:
         self._transfers, self._spans = Transfers(context), context.spans
 
     def call(
-        self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
+        self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None,
         returns: Any = None, assignment: Assignment | None = None,
     ) -> Coroutine[Any, Any, Any]:  # fmt: skip
         """Return the answer of one provider.
@@ -201,10 +202,7 @@ class Caller:
         """
         self._metrics.calls_made.add()
         call = self._call_in_span if self._spans.wants_call() else self._call
-        selector = self._attributed(selector)
-        if key and selector.acting_for:  # one caller must not get the stored answer of another
-            key = fingerprint(selector.acting_for.encode(), str(key).encode()).hex()
-        return call(selector, arguments, timeout, retries, key, returns, assignment)
+        return call(self._attributed(selector), arguments, timeout, retries, returns, assignment)
 
     def _attributed(self, selector: Selector) -> Selector:
         if (guard := self._context.rights.guard) is None:
@@ -222,11 +220,13 @@ class Caller:
         arguments: Any,
         timeout: float | None,
         retries: int | None,
-        key: str,
         returns: Any,
         assignment: Assignment | None,
     ) -> Any:
         deadline = None if timeout is None else self._clock() + timeout
+        key = selector.key
+        if key and selector.acting_for:  # one caller must not get the stored answer of another
+            key = fingerprint(selector.acting_for.encode(), str(key).encode()).hex()
         tries = self._begin(timeout) if assignment is None else _Attempts(is_patient=True, assignment=assignment)
         if self._is_new:
             await self._wait_for_directory(selector, timeout)
@@ -246,9 +246,13 @@ class Caller:
             except (MeshError, msgspec.ValidationError) as failed:
                 self._record_end(offer, started_ns, failed)
                 self._check_retry(offer, tries, failed, retries)
-                if tries.repeated and tries.waits_until == -inf:
-                    # Its first provider failed, and the others will have free slots again.
-                    tries.waits_until = inf if deadline is None else deadline
+                # The provider of a key will answer again, or else be reported down and replaced.
+                awaits_provider = bool(key) and not isinstance(failed, Busy | NoHandler)
+                if awaits_provider:
+                    tries.refused(key_of(offer), str(failed))
+                # After a failure without a key, the other providers will have free slots again.
+                if (awaits_provider or tries.repeated) and tries.waits_until == -inf:
+                    tries.waits_until = self._clock() + STEP_WAIT_MAX_S if deadline is None else deadline
             except BaseException:
                 self._record_end(offer, started_ns, None)
                 if selector.conversation is not None:
@@ -346,6 +350,8 @@ class Caller:
 
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
+        if selector.key:
+            return self._choose_by_key(selector, tries)
         usable = (not tries.asked and self._subset(selector)) or self.usable(selector)
         left = {key: each for each in usable if (key := key_of(each)) not in tries.asked}
         if len(left) > 1:
@@ -371,6 +377,30 @@ class Caller:
         if tries.assignment is not None:
             tries.assignment.assign(left[key])
         return left[key]
+
+    def _choose_by_key(self, selector: Selector, tries: _Attempts) -> Offer | None:
+        """Return the provider that the key selects by rendezvous hashing, unless it was asked in this round.
+
+        Only that one can have the answer of an earlier call. So it is asked even if it is full, not ready or suspected.
+        """
+        last_turn = selector.conversation and selector.conversation.provider
+
+        def rank(offer: Offer) -> tuple[bool, float | None, bytes]:
+            node, agent = key_of(offer)
+            weight = fingerprint(bytes(node), agent.encode(), str(selector.key).encode())
+            return (node, agent) == last_turn, selector.match(offer), weight
+
+        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        present = [offer for offer in offers if self._context.is_present(offer[0]) and self._fits(selector, offer)]
+        for offer in sorted(present, key=rank, reverse=True):
+            if key_of(offer) not in tries.asked:
+                tries.asked.add(key_of(offer))
+                return offer
+            # One that is leaving has no answer if it has refused, and will not run the call later either.
+            node, entry, _ = offer
+            if entry.state == "active" and not self._is_stopping(node):
+                break
+        return None
 
     def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:
         """Return the providers that keep failing, and are not due for a trial."""
@@ -460,10 +490,13 @@ class Caller:
         for each in among or self._directory.offers(selector.namespace, selector.capability, selector.agent):
             node, entry, _ = each
             member = self._directory.member(node)
-            is_open = entry.is_ready and entry.state == "active" and may_call(self._own(selector), entry)
-            if is_open and member is not None and member.state in offers and selector.match(each) is not None:
+            is_open = entry.is_ready and entry.state == "active"
+            if is_open and member is not None and member.state in offers and self._fits(selector, each):
                 offers[member.state].append(each)
         return offers["alive"] or offers["suspect"]
+
+    def _fits(self, selector: Selector, offer: Offer) -> bool:
+        return selector.match(offer) is not None and may_call(self._own(selector), offer[1])
 
     def _own(self, selector: Selector) -> list[AgentEntry]:
         """Return the agents of this node, on whose behalf it calls."""
@@ -541,7 +574,8 @@ class Caller:
         if isinstance(failed, msgspec.ValidationError):
             raise HandlerFailed(offer[0], offer[2].name, f"malformed response from the agent: {failed}") from None
         assert isinstance(failed, MeshError)
-        tries.failed = failed
+        if not (tries.repeated and isinstance(failed, SAFE)):  # that error would claim that nothing has run
+            tries.failed = failed
         if isinstance(failed, Busy) and tries.step_try is not None:
             # The node is full rather than the agent. A step waits for that too, instead of using up its tries.
             tries.refused(key_of(offer), str(failed))

@@ -47,15 +47,12 @@ class RemoteAgents:
         return matching(found, capability, **filters)
 
     def call(
-        self, capability: str, arguments: Any, *, timeout: float | None, retries: int | None, stream: bool, key: str,
+        self, capability: str, arguments: Any, *, timeout: float | None, retries: int | None, stream: bool,
         returns: Any, conversation: Conversation | None, **selected: Any,
     ) -> Any:  # fmt: skip
         if stream:
             return RemoteAnswers(_stream(self._connection, capability, arguments, selected, conversation, returns))
-        return _call(
-            self._connection, capability, arguments, selected, conversation, returns, timeout=timeout, retries=retries,
-            key=key,
-        )  # fmt: skip
+        return _call(self._connection, capability, arguments, selected, conversation, returns, timeout, retries)
 
 
 class RemoteAnswers(Answers):
@@ -87,7 +84,7 @@ class RemoteAnswers(Answers):
 
 async def _call(
     connect: Callable[[], Connection], capability: str, arguments: Any, selected: dict[str, Any],
-    conversation: Conversation | None, returns: Any, *, timeout: float | None, retries: int | None, key: str,
+    conversation: Conversation | None, returns: Any, timeout: float | None, retries: int | None,
 ) -> Any:  # fmt: skip
     """See ``Node.call``. A call whose member fails counts as one whose answer was lost."""
     connection = connect()
@@ -101,7 +98,7 @@ async def _call(
             left = None if deadline is None else max(0.001, deadline - clock())
             fields = selected | _begin(connection, conversation)
             try:
-                request = Call(capability, arguments, timeout=left, retries=retries, key=key, **fields)
+                request = Call(capability, arguments, timeout=left, retries=retries, **fields)
                 async with connection.open(request) as it:
                     value, outcome = await it.answer()
             except Lost as lost:

@@ -122,6 +122,7 @@ class Wanted(ControlRequest, frozen=True):
     tags: Any = ()
     namespace: str = "default"
     agent: str | None = None
+    key: str = ""
     is_external: bool = False
     form: Literal["value", "marked", "turn"] = "value"
     turn: Turn | None = None
@@ -138,6 +139,7 @@ class Wanted(ControlRequest, frozen=True):
             tags=self.tags,
             namespace=self.namespace,
             agent=self.agent,
+            key=self.key,
             is_external=self.is_external,
             returns=Marked if self.form == "marked" else None,
             **options,
@@ -155,14 +157,11 @@ class Call(Wanted, frozen=True, tag="call"):
 
     timeout: float | None = 30.0
     retries: int | None = None
-    key: str = ""
 
     async def answer(self, node: CoreNode) -> Any:
         conversation = self.turn.conversation() if self.turn else None
         with self.span(node):
-            value = await self.call(
-                node, conversation=conversation, timeout=self.timeout, retries=self.retries, key=self.key
-            )
+            value = await self.call(node, conversation=conversation, timeout=self.timeout, retries=self.retries)
         return (value, _outcome(conversation)) if self.form == "turn" else value
 
 

@@ -142,13 +142,13 @@ class AgentsExtension(Extension):
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: bool = False, key: str = "", returns: Any = None, **selected: Any,
+        stream: bool = False, returns: Any = None, **selected: Any,
     ) -> Any:  # fmt: skip
         """Implement ``Node.call``. ``selected`` has the fields of a ``Selector``."""
         caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
         if stream:
             return caller.stream(selector, arguments, returns, timeout)
-        return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)
+        return caller.call(selector, arguments, timeout=timeout, retries=retries, returns=returns)
 
     def call_each(
         self,
