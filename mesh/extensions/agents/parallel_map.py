@@ -36,8 +36,10 @@ from gossamer.mesh.extensions.agents.wire import Ask
 from gossamer.transport.identity import NodeId
 
 CALLS_MAX = 4096  # calls in flight for one job, whatever its concurrency
+RETRIES = 3  # the default, for an idempotent capability
 STOPS_MAX = 16  # stops and earlier crashes that may lose an idempotent call; further ones use up its retries
 RESTART_S = 30.0  # the longest wait for providers that have all stopped; a guess at the time of a restart
+DOUBT_S = 2.0  # a provider that has lost an unrepeatable call gets none until it would be suspected; a guess
 NAMED_MAX = 5  # nodes that a warning names for each version
 
 log = escaping_logger("gossamer.agents")
@@ -54,6 +56,7 @@ class _Batch:
     job_calls: JobCalls
     window: CallWindow
     crashes: Crashes
+    doubted_until: dict[Key, float]  # of the whole job: see ``DOUBT_S``
     offer: Offer | None = None  # of the provider that was asked last
     asked_at: float = 0.0
     process: Process | None = None  # of that provider, as known at that time
@@ -70,7 +73,8 @@ class _Batch:
 
     def allows(self, offer: Offer) -> bool:
         key = key_of(offer)
-        if key in self.failed_at or key in self.avoided:
+        is_doubted = key in self.doubted_until and asyncio.get_running_loop().time() < self.doubted_until[key]
+        if is_doubted or key in self.failed_at or key in self.avoided:
             return False
         return len(self.in_flight[key]) < (_declared_slots(offer) or LIMIT_USUAL)
 
@@ -122,7 +126,7 @@ class ParallelMap:
         *,
         batch: int | None,
         timeout: float | None,
-        retries: int,
+        retries: int | None,
         progress: Callable[[int, int], object] | None,
         return_exceptions: bool,
         concurrency: int,
@@ -140,7 +144,8 @@ class ParallelMap:
         self._items = items
         self._is_batched = batch is not None
         self._timeout = timeout
-        self._retries = retries
+        self._retries = RETRIES if retries is None else retries
+        self._may_run_twice = retries is not None  # even if the capability is not idempotent
         self._progress = progress
         self._item_type = returns
         self._returns_errors = return_exceptions
@@ -153,9 +158,11 @@ class ParallelMap:
             raise ValueError(f"batch must be a positive integer, got {batch!r}")
         self._starts = range(0, len(items), self._size)  # offsets of the batches that were never taken
         self._returned: deque[_Batch] = deque()  # these are taken first
+        self._limited: deque[_Batch] = deque()  # and these last, since each may be the cause of its rate limit
         self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
         self._calls = JobCalls(next(caller.job_numbers))
         self._crashes = Crashes(directory)
+        self._doubted_until: dict[Key, float] = {}
         self._results: dict[int, Any] = {}  # by the index of the item
         self._versions: defaultdict[str, Counter[NodeId]] = defaultdict(Counter)  # counts the results
         self._slots = 1
@@ -164,6 +171,7 @@ class ParallelMap:
         self._has_begun = False  # a provider has taken a call, so an absent one is probably restarting
         self._progress_at = 0.0  # when such a call last ended
         self._result_at = -math.inf  # when one last ended without an error
+        self._given_up_at = -math.inf  # when a batch last failed alone at a rate limit
         self._busy_at = -math.inf  # when a refusal last showed that some provider has not stopped
         self._rate_limit_s = 0.0  # the longest pause of a provider, which is added to the wait for a result
         self._lacking: set[Key] = set()  # the providers that have raised ``ImportError``
@@ -203,7 +211,7 @@ class ParallelMap:
                 self._code.on_providers(group)
             self._slots = min(self._window.size, _total_slots(self._caller.usable(self._selector)))
             senders = [sender for sender in senders if not sender.done()]
-            waiting = len(self._starts) + len(self._returned)
+            waiting = len(self._starts) + len(self._returned) + len(self._limited)
             for _ in range(min(waiting, self._slots - self._senders)):
                 self._senders += 1
                 senders.append(group.create_task(self._send_batches()))
@@ -227,7 +235,6 @@ class ParallelMap:
             if await self._try(batch):
                 failures = 0
             else:
-                self._returned.append(batch)
                 failures += 1
                 await asyncio.sleep(self._caller.pause_after(failures))
         self._senders -= 1
@@ -239,22 +246,25 @@ class ParallelMap:
                 self._returned.remove(batch)
                 return batch
         if not self._starts:
-            return self._returned.popleft() if self._returned else None
+            queue = self._limited or self._returned
+            return queue.popleft() if queue else None
         start = self._starts[0]
         self._starts = self._starts[1:]
         items = self._items[start : start + self._size]
-        return _Batch(start, items, self._retries, self._in_flight, self._calls, self._window, self._crashes)
+        return _Batch(
+            start, items, self._retries, self._in_flight, self._calls, self._window, self._crashes, self._doubted_until
+        )
 
     async def _try(self, batch: _Batch) -> bool:
-        """Make one call. Returns whether ``batch`` has its results now."""
+        """Make one call. Returns False if ``batch`` is back in a queue, and no item has ended."""
         try:
             results = await self._call(batch)
         except Exception as error:  # noqa: BLE001 - it is raised or returned, unless the call is repeated
             if self._may_repeat(batch, error):
+                (self._limited if error is batch.limit_error else self._returned).append(batch)
                 return False
-            if not self._returns_errors and rate_limit_s(error) is not None:
-                # The error stands for the whole job, so it names a call that has met the limit.
-                batch = next((other for other in (batch, *self._returned) if other.limit_error), batch)
+            if rate_limit_s(error) is not None:
+                batch = self._give_up_at_limit(batch, error)
             # A refusal would claim that the function has not run.
             cause = next(iter(batch.failed_at.values()), batch.limit_error or error) if _is_refusal(error) else error
             if not self._returns_errors:
@@ -357,6 +367,21 @@ class ParallelMap:
             return False
         return self._may_wait(is_busy=isinstance(error, ProvidersBusy))
 
+    def _give_up_at_limit(self, batch: _Batch, error: Exception) -> _Batch:
+        """Return the batch that fails because a rate limit has outlasted the timeout: the last one that has met it.
+
+        The others get a new timeout, unless that has already happened since the last result.
+        """
+        if error is not batch.limit_error and self._limited:
+            self._returned.append(batch)
+            batch = self._limited.pop()
+        elif batch.limit_error is None and (other := next((each for each in self._returned if each.limit_error), None)):
+            self._returned[self._returned.index(other)] = batch
+            batch = other
+        if batch.limit_error is not None and self._result_at >= self._given_up_at:
+            self._given_up_at = self._progress_at = asyncio.get_running_loop().time()
+        return batch
+
     def _may_wait(self, *, is_busy: bool) -> bool:
         """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
         if self._directory.is_closed:
@@ -403,6 +428,10 @@ class ParallelMap:
         if is_repeatable and batch.process is not None:
             self._crashes.on_loss(batch.process)
             was_dead = self._crashes.was_dead(batch.process)
+        if is_repeatable and not (capability.idempotent or self._may_run_twice):
+            error.add_note("call_each repeats a lost call only if the capability has idempotent=True, or with retries=")
+            self._doubted_until[key_of(batch.offer)] = self._progress_at + DOUBT_S
+            return False
         if isinstance(error, RequestTimeout):
             error.add_note(_timeout_advice(batch.offer))
             batch.failed_at[key_of(batch.offer)] = error

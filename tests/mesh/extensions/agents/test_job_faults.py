@@ -12,6 +12,7 @@ import pytest
 
 from gossamer import (
     Agent,
+    AnswerLost,
     Fatal,
     HandlerFailed,
     ProvidersBusy,
@@ -126,6 +127,47 @@ def test_only_items_that_never_ran_end_as_refused(world: World) -> None:
 
     errors = world.run(start(world, offering(work)).call_each("work", range(5), timeout=5, return_exceptions=True))
     assert [*map(type, errors)] == [HandlerFailed if item in ran else ProvidersBusy for item in range(5)]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_items_that_always_meet_the_limit_fail_alone(seed: int) -> None:
+    rng = Random(seed)
+    first = rng.randrange(40)
+    oversized = {*range(first, first + rng.randint(1, 3)), *rng.sample(range(60), rng.randint(0, 2))}
+
+    async def work(item: int) -> int:
+        await asyncio.sleep(0.2)
+        if item in oversized:
+            raise RetryAfter(20, shared=True)
+        return item
+
+    with World(seed) as world:
+        desk = start(world, *[offering(work, max_concurrency=rng.choice([1, 4]))] * rng.randint(1, 2))
+        results = world.run(desk.call_each("work", range(60), return_exceptions=True), within=400)
+    assert {item for item, result in enumerate(results) if result != item} == oversized
+    assert {type(results[item]) for item in oversized} == {HandlerFailed}
+
+
+def test_the_error_of_an_item_that_always_meets_the_limit_has_all_other_results(world: World) -> None:
+    async def work(item: int) -> int:
+        if item == 2:
+            raise RetryAfter(20, shared=True)
+        return item
+
+    with pytest.raises(HandlerFailed, match=r"items\[2\]") as raised:
+        world.run(start(world, offering(work, max_concurrency=1)).call_each("work", range(9)), within=100)
+    assert [*raised.value.results] == [0, 1, 3, 4, 5, 6, 7, 8]
+
+
+def test_a_second_limited_item_without_a_result_ends_the_job(world: World) -> None:
+    async def work(item: int) -> None:
+        raise RetryAfter(20, shared=True)
+
+    desk = start(world, offering(work, max_concurrency=1))
+    began = world.now
+    errors = world.run(desk.call_each("work", range(50), timeout=5, return_exceptions=True), within=100)
+    assert world.now - began == pytest.approx(2 * 25, abs=4)
+    assert Counter(map(type, errors)) == {HandlerFailed: 3, ProvidersBusy: 47}
 
 
 def test_an_endless_limit_ends_the_job_and_pauses_only_its_function(world: World) -> None:
@@ -279,6 +321,47 @@ def test_no_job_loses_its_last_slot(seed: int) -> None:
 
 
 # -- errors ------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("event", ["kill", "crash"])
+@pytest.mark.parametrize(("idempotent", "retries"), [(False, None), (False, 3), (True, None)])
+def test_a_lost_call_is_repeated_only_if_that_is_allowed(world: World, idempotent, retries, event: str) -> None:
+    runs = Counter[int]()
+
+    async def work(item: int) -> int:
+        runs[item] += 1
+        return await asyncio.sleep(1, item)
+
+    desk, *workers = world.spawn(3)
+    for worker in workers:
+        worker.node.add(offering(work, max_concurrency=4, idempotent=idempotent))
+    world.run_for(3)
+    job = world.start_in(desk, desk.node.call_each("work", range(200), retries=retries, return_exceptions=True))
+    world.run_for(2.5)
+    getattr(workers[0], event)()
+    world.run_until(job.done, within=100)
+    errors = [result for item, result in enumerate(job.result()) if result != item]
+    if idempotent or retries:
+        assert (errors, max(runs.values())) == ([], 2)
+    else:
+        assert runs == dict.fromkeys(range(200), 1)
+        assert [*map(type, errors)] == [AnswerLost] * 4
+        assert "idempotent=True" in errors[0].__notes__[0]
+
+
+def test_fatal_is_not_repeated_elsewhere_and_opens_no_breaker(world: World) -> None:
+    runs = []
+
+    async def decline(card: int) -> None:
+        runs.append(card)
+        raise Fatal("the card is declined")
+
+    desk = start(world, *[offering(decline, idempotent=True)] * 2)
+    for card in range(4):
+        with pytest.raises(HandlerFailed, match="declined"):
+            world.run(desk.call("work", card, retries=2))
+    assert runs == [0, 1, 2, 3]
+    assert [row["performance"] for row in desk.explain_call("work")] == [1, 1]
 
 
 class MissingExtra(ImportError):
