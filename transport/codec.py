@@ -8,8 +8,8 @@ protocol, since nodes must agree on what is valid.
 The encoder is that of ``crdt.core.value``. The validation differs: a document rejects tuples, and has no limit on the
 number of containers.
 
-A value with NaN or with other keys has no canonical form. Where bytes are never compared, it has the extended form:
-the same bounds, any scalars or tuples as keys, and keys in their own order.
+Where bytes are never compared, a value may have the extended form: the same bounds, NaN, any scalars or tuples as keys,
+and keys in their own order.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
-from typing import Any, TypeAlias, Union
+from typing import Any, TypeAlias, Union, cast
 
 import msgpack
 import msgspec
@@ -51,10 +51,11 @@ _decode = msgspec.msgpack.Decoder().decode
 _encode_unsorted = msgspec.msgpack.Encoder().encode
 
 
-def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
+def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX, *, keep_order: bool = False) -> bytes:
     """Return the canonical bytes of ``value``, in which tuples are lists. Raises ``ValueRefused``.
 
-    Pass another ``bytes_max`` only for a value that no other node reads.
+    Pass another ``bytes_max`` only for a value that no other node reads. ``keep_order`` leaves the keys of dicts
+    unsorted, which only a reader of the extended form accepts.
     """
     try:
         kind = type(value)
@@ -67,7 +68,7 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
                 count_bytes(value, bytes_max)
         else:
             _check_one(value, "")
-        raw = pack_unchecked(value)
+        raw = _encode_unsorted(value) if keep_order else pack_unchecked(value)
     except Oversized as error:
         raise too_large(error) from None
     except UnicodeEncodeError:
@@ -104,24 +105,13 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
         # The check is slow. Skip it if the bytes can hold neither deep nesting, nor a NaN, nor bytes as a key.
         if heads > DEPTH_MAX or _MAY_BE_INVALID.search(raw):
             _check(value, 0, CONTAINERS_MAX, "")
-        if pack_unchecked(value) != raw:
+        if pack_unchecked(value) != raw and not (extended and _encode_unsorted(value) == raw):
             raise ValueRefused("the MessagePack encoding is not canonical")
     except ValueRefused:
         if not extended:
             raise
-        value = decode_extended(raw)
-        if has_canonical_form(value):  # then only that form is valid
-            raise
+        return cast(Value, decode_extended(raw))
     return value
-
-
-def has_canonical_form(value: Any) -> bool:
-    """Whether ``value`` has only the types, the keys and the nesting that ``encode_value`` takes."""
-    try:
-        _check(value, 0, CONTAINERS_MAX, "")
-    except ValueRefused:
-        return False
-    return True
 
 
 def decode_extended(raw: bytes) -> Any:

@@ -239,7 +239,7 @@ class Caller:
             started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
                 name = handler_name(entry.namespace, entry.name, capability.name)
-                body = self._body(selector, arguments, transfer, tries)
+                body = self._body(node, selector, arguments, transfer, tries)
                 answer = msgspec.convert(await self._node.request(node, name, body, timeout=left, key=key), Answer)
                 if answer.code == SENT:
                     answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
@@ -526,7 +526,9 @@ class Caller:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(self, selector: Selector, arguments: Any, transfer: Transfer, tries: _Attempts) -> list[Any] | Encoded:
+    def _body(
+        self, node: NodeId, selector: Selector, arguments: Any, transfer: Transfer, tries: _Attempts
+    ) -> list[Any] | Encoded:
         """Build the request body. Large arguments go into ``transfer``."""
         replace = msgspec.structs.replace
         ask = Ask(
@@ -551,7 +553,7 @@ class Caller:
                 observed=plain(within_limit(conversation.observed, "the conversation")),
                 interrupted=conversation.interrupted,
             )
-        if (message := as_message(as_body(ask))) is not None:
+        if (message := as_message(as_body(ask), self._directory.member(node))) is not None:
             return message
         transfer.arguments = pack(ask.arguments, "the arguments")
         return as_body(replace(ask, arguments=None, is_large=True))
@@ -685,7 +687,7 @@ class Answers(Generic[Result]):
             node, entry, capability = self._offer
             name = handler_name(entry.namespace, entry.name, capability.name)
             self._transfer = caller._transfers.open()
-            body = caller._body(self._selector, self._arguments, self._transfer, tries)
+            body = caller._body(node, selector, self._arguments, self._transfer, tries)
             self._items = caller._node.stream(node, name, body)
             self._started_ns, self._loop = caller._record_start(self._offer), asyncio.get_running_loop()
         try:

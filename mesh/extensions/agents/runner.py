@@ -84,6 +84,7 @@ class Runner:
         on_answered: Observers,
     ) -> None:
         self._node, self._clock, self._calls, self._on_answered = context.node, context.clock, calls, on_answered
+        self._context = context
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
         self._guard, self._require_inside = context.rights.guard, context.rights.require_still_inside
         self.state: Literal["active", "draining", "maintenance"] = "active"
@@ -272,7 +273,7 @@ class Runner:
             saved = [_saved_by(call)] if call.conversation and call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
-            if (message := as_message(answer)) is None and ask.transfer and not request.key:
+            if (message := self._as_message(answer, request)) is None and ask.transfer and not request.key:
                 await send_result(self._node, request.sender, ask.transfer, value)
                 answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
             has_failed = False
@@ -335,13 +336,14 @@ class Runner:
                         value, is_parts = marked(within_limit(item, "the result"))
                         if not ask.transfer:
                             yield [value] if call.conversation else value
-                        elif (message := as_message([OK, value, is_parts])) is not None:
+                        elif (message := self._as_message([OK, value, is_parts], request)) is not None:
                             yield message
                         else:
                             await send_result(self._node, request.sender, ask.transfer, value)
                             yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
-                yield [None, _saved_by(call)]
+                saved = [None, _saved_by(call)]
+                yield self._as_message(saved, request) or saved
         except SystemExit as raised:
             has_failed, error = True, raised
             raise threads.as_runtime_error(raised) from raised
@@ -357,6 +359,9 @@ class Runner:
                 self._report(function, request, began, ask, None, error)
             del error
             self._end(function)
+
+    def _as_message(self, body: list[Any], request: Request[Any]) -> Encoded | None:
+        return as_message(body, self._context.peers.get(request.sender))
 
     def _report(
         self, function: Function, request: Request[Any], began: float, ask: Ask | None, result: Any,

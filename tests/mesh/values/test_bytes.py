@@ -19,6 +19,7 @@ from gossamer.mesh.extensions.consensus.recipes.values import encode_value, pack
 from gossamer.mesh.extensions.tasks.journal import entries, values
 from gossamer.mesh.messaging.content.body import encode_body
 from gossamer.mesh.state.store import encode_record
+from gossamer.transport import codec
 from gossamer.transport.codec import CONTAINERS_MAX, DEPTH_MAX, VALUE_BYTES_MAX, decode_value
 from tests.mesh.values.samples import SAMPLES
 
@@ -67,7 +68,7 @@ def test_sender_and_receiver_refuse_what_is_beyond_the_bounds(name: str) -> None
 
 
 MALFORMED = {
-    "unsorted texts as keys": "82a16201a16102",
+    "a text twice as a key": "82a16101a16102",
     "a key twice": "8201010102",
     "a long form": "81cc0101",
     "a dict as a key": "818001",
@@ -98,3 +99,10 @@ def test_a_bridge_has_json_for_each_key_that_a_topic_carries() -> None:
         {"1": 1, "1.5": 2, "null": 3, "false": 4, '[1,"a"]': 5, "YQ==": 6},
         [[None, 1], ["null", 2]],
     ]
+
+
+def test_only_the_extended_form_has_unsorted_keys() -> None:
+    raw = codec.encode_value({"b": 1, "a": 2}, keep_order=True)
+    assert [*decode_value(raw, extended=True)] == ["b", "a"]
+    with pytest.raises(ValueRefused, match="not canonical"):
+        decode_value(raw)

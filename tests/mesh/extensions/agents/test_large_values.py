@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,7 +14,7 @@ from gossamer import Agent, Busy, HandlerFailed, Node, ValueRefused
 from gossamer.mesh.client import Client
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
-from gossamer.mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
+from gossamer.mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX, as_message
 from gossamer.sim import World
 from gossamer.transport import codec
 from tests import inside
@@ -159,3 +160,23 @@ async def test_a_client_has_the_same_limit() -> None:
             assert [each async for each in client.call("repeat", LARGE, stream=True)] == [LARGE, [], LARGE, None]
             with pytest.raises(ValueRefused, match="limit of 4 MiB"):
                 await client.call("echo", LARGEST + b"x")
+
+
+@pytest.mark.parametrize("extra", [None, float("nan"), LARGE], ids=["plain", "nan", "large"])
+async def test_dicts_keep_their_order_both_ways(extra: Any) -> None:
+    ranking = [{"zebra": {"b": 1, "a": 2}, "moose": extra, "ant": 0}]
+    async with Node("host", listen="127.0.0.1:0", discovery=False, secret=SECRET) as host:
+        host.add(mirror())
+        async with Client(host.addresses, secret=SECRET) as client:
+            results = await host.call_each("echo", [ranking])
+            for caller in (host, client):
+                results.append(await caller.call("echo", ranking))
+                results.append([each async for each in caller.call("repeat", ranking, stream=True)][0])
+            if extra is not LARGE:
+                results += [await host.call("echo", ranking, key="one") for _ in range(2)]
+    assert {repr(result) for result in results} == {repr(ranking)}
+
+
+def test_a_member_of_the_previous_protocol_gets_sorted_keys() -> None:
+    raw = as_message([{"b": 1, "a": 2}], SimpleNamespace(version=6)).raw
+    assert [*codec.decode_value(raw)[0]] == ["a", "b"]
