@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from gossamer.mesh.cli.input.options import node_options
-from gossamer.mesh.cli.output.printer import Output
+from gossamer.mesh.cli.output.printer import Output, complain
 
 
 @click.group()
@@ -32,14 +32,17 @@ def install(words: tuple[str, ...], is_printed: bool, data: Path | None, mesh: s
     """
     from gossamer.mesh.base.escaping import escape
     from gossamer.mesh.cli.process import service_install
-    from gossamer.mesh.cli.process.service_plan import plan_service
+    from gossamer.mesh.cli.process.service_plan import plan_service, without_proxy_passwords
 
     plan = plan_service(words, data, mesh)
     installer = service_install.this_installer()
     fields = {"name": plan.name, "data": str(plan.data), "file": str(installer.file)}
     out = Output(json=as_json)
     if is_printed:
-        content = installer.render(plan.service)
+        shown = without_proxy_passwords(plan.service)
+        if shown != plan.service:
+            complain("the user and password of the proxy are shown as ***", "an install writes the real ones")
+        content = installer.render(shown)
         out.value({**fields, "content": content}, content)
         return
     service_install.install(installer, plan)

@@ -7,6 +7,7 @@ import re
 import sys
 import unicodedata
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,7 +30,8 @@ from gossamer.transport.system.services.base import Service
 
 # With -P, as in the script `gossamer`, a file in the working folder cannot shadow a module.
 PROGRAM = (sys.executable, "-P", "-m", "gossamer")
-INHERITED = re.compile(r"PATH|PYTHONPATH|GOSSAMER_\w+_PASSWORD")
+INHERITED = re.compile(r"PATH|PYTHONPATH|GOSSAMER_\w+_PASSWORD|(?i:(https?|all|no)_proxy)")
+INHERITED_PATHS = ("SSL_CERT_FILE", "SSL_CERT_DIR")  # a service has another working folder
 REFUSED = {
     "pair_code": ("--pair", "pair first, with `gossamer up --pair CODE`"),
     "invite": ("--invite", "start the node once with the invitation; later starts do not need it"),
@@ -78,11 +80,23 @@ def plan_service(words: Sequence[str], node: Path | None, mesh: str | None) -> P
         folder = data
     named = _password_variables(options)
     variables = {name: value for name, value in environment.items() if name in named or INHERITED.fullmatch(name)}
+    for name in filter(environment.get, INHERITED_PATHS):
+        variables[name] = os.pathsep.join(map(os.path.abspath, environment[name].split(os.pathsep)))
     # The user's commands look for the node in their state folder.
     variables |= {"XDG_STATE_HOME": str(state_folder().parent), "PYTHONUNBUFFERED": "1"}
     service = Service([*PROGRAM, *arguments], folder, variables)
     _check_characters(service)
     return Plan(name_of(data), data, arguments, service)
+
+
+def without_proxy_passwords(service: Service) -> Service:
+    """Return ``service`` for showing. The user may not know that a proxy variable has a password."""
+    hidden = {
+        name: re.sub(r"(^|(?<=://))(?!\w+://).*@", "***@", value, count=1)
+        for name, value in service.environment.items()
+        if name.lower().endswith("_proxy")
+    }
+    return replace(service, environment={**service.environment, **hidden})
 
 
 def _read_words(words: Sequence[str], environment: dict[str, str]) -> _GivenCommand:

@@ -119,7 +119,9 @@ class A2ABackend:
         if name not in self._clients:
             url = self._addresses[name]
             outbound = Outbound((*self._allow, *own_machine(url)))
-            http = outbound.client(httpx, tls=self._tls, auth=_Token(url, self._token), timeout=self._timeout)
+            http = outbound.client(
+                httpx, tls=self._tls, server=url, auth=_Token(url, self._token), timeout=self._timeout
+            )
             try:
                 card = await self._fetch_card(http, url)
                 config = ClientConfig(httpx_client=http, supported_protocol_bindings=[*BINDINGS])

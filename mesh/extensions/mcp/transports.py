@@ -163,7 +163,7 @@ class Web:
     def _client(self, on_response: Any) -> Any:
         hooks = {"request": [self._prepare], "response": [on_response]}
         timeout = httpx2.Timeout(ANSWER_S, read=None)
-        return self._outbound.client(httpx2, tls=self._tls, timeout=timeout, event_hooks=hooks)
+        return self._outbound.client(httpx2, tls=self._tls, server=self._url, timeout=timeout, event_hooks=hooks)
 
     async def _prepare(self, request: Any) -> None:
         if token := token_now(self._token):

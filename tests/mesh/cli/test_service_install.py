@@ -160,6 +160,18 @@ def test_a_password_reaches_the_unit_only_as_a_variable(manager: Manager) -> Non
     assert (refused.returncode, refused.stdout) == (2, "")
 
 
+def test_the_network_settings_reach_the_unit_and_print_hides_their_password(manager: Manager) -> None:
+    settings = {"https_proxy": "http://ann:hunter%32@127.0.0.1:1", "NO_PROXY": ".lan", "SSL_CERT_FILE": "company.pem"}
+    with up(manager.env, *LOCAL):
+        printed = gossamer(manager.env | settings, "service", "install", "--print")
+        assert gossamer(manager.env | settings, "service", "install").returncode == 0
+    _, _, environment = read_unit(manager.unit.read_text())
+    assert (environment["https_proxy"], environment["NO_PROXY"]) == (settings["https_proxy"], ".lan")
+    assert Path(environment["SSL_CERT_FILE"]).is_absolute()
+    assert manager.unit.stat().st_mode & 0o077 == 0
+    assert "http://***@127.0.0.1:1" in printed.stdout and "hunter" not in printed.stdout + printed.stderr
+
+
 def test_a_unit_of_the_user_is_left_alone(manager: Manager) -> None:
     manager.unit.parent.mkdir(parents=True)
     manager.unit.write_text("[Service]")

@@ -1,20 +1,22 @@
 """Prevents server-side request forgery (SSRF): gateways connect to private addresses only if these are allowed.
 
 A name is resolved once, all of its addresses are checked, and only those are dialled. This prevents DNS rebinding.
+A proxy resolves the name again, so only imports use one, and push targets never do.
 """
 
 from __future__ import annotations
 
 import asyncio
-import functools
 import socket
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from ssl import SSLContext
 from types import ModuleType
 from typing import Any, TypeAlias
 from urllib.parse import urlsplit
+
+from gossamer.mesh.extensions.gateway.http.connections import Trace, authorities, proxy_for, race
 
 Address: TypeAlias = IPv4Address | IPv6Address
 Resolver: TypeAlias = Callable[[str, int], Awaitable[list[str]]]
@@ -28,6 +30,10 @@ ANSWER_S = 30.0
 
 class NotAllowed(ValueError):
     """An address from outside of the mesh is local, private or invalid. Nothing was sent."""
+
+
+class _NoAddress(NotAllowed):
+    """This machine cannot resolve a host name."""
 
 
 class Outbound:
@@ -65,9 +71,9 @@ class Outbound:
             try:
                 found = await self._resolve(host, port)
             except (OSError, UnicodeError):
-                raise NotAllowed(f"{host} has no address") from None
+                found = []
         if not found:
-            raise NotAllowed(f"{host} has no address")
+            raise _NoAddress(f"{host} has no address")
         for each in found:
             address = ip_address(each.partition("%")[0])
             if host.lower() not in self._names and not is_public(address) and not self._is_near(address):
@@ -77,43 +83,57 @@ class Outbound:
     def _is_near(self, address: Address) -> bool:
         return any(address in each for each in self._networks)
 
-    def client(self, http: ModuleType, *, tls: SSLContext | None = None, **options: Any) -> Any:
+    async def _check_for_proxy(self, url: str, server: str) -> None:
+        """Like ``check``. Behind a proxy, outside names often have no address, and then the user must have given it."""
+        try:
+            await self.check(url)
+        except _NoAddress as unknown:
+            if (host := urlsplit(url).hostname) != urlsplit(server).hostname and host not in self._names:
+                raise NotAllowed(
+                    f"{unknown} that can be checked: allow it by name to reach it through the proxy"
+                ) from None
+
+    def client(self, http: ModuleType, *, tls: SSLContext | None = None, server: str = "", **options: Any) -> Any:
         """Return an ``AsyncClient`` of the module ``http`` (httpx or httpx2) that connects only to checked addresses,
         and follows no redirects.
 
-        ``tls`` sets the trusted authorities and the client certificate. The default trusts the public authorities.
+        ``tls`` sets the trusted authorities and the client certificate. The default trusts the public authorities and
+        those of the machine. With ``server``, the URL that the local user gave, it uses the machine's proxy.
         """
         limits = http.Limits(max_keepalive_connections=0)  # a pooled one may have been opened for another name
-        inner = http.AsyncHTTPTransport(verify=tls or _public_authorities(http), limits=limits, trust_env=False)
+        transport = partial(http.AsyncHTTPTransport, verify=tls or authorities(http), limits=limits, trust_env=False)
+        direct = transport()
+        proxied: dict[str, Any] = {}  # by the URL of the proxy
         outbound = self
 
         class Checked(http.AsyncBaseTransport):  # type: ignore[name-defined]
             async def handle_async_request(self, request: Any) -> Any:
-                *others, last = await outbound.check(str(request.url))
-                for address in others:
-                    with suppress(http.ConnectError):
-                        return await self._dial(request, address)
-                return await self._dial(request, last)
+                url = str(request.url)
+                if not server or (proxy := proxy_for(url)) is None:
+                    return await race(await outbound.check(url), partial(self._dial, request))
+                await outbound._check_for_proxy(url, str(http.URL(server)))
+                if proxy not in proxied:
+                    trusted = authorities(http) if urlsplit(proxy).scheme == "https" else None
+                    proxied[proxy] = transport(proxy=http.Proxy(proxy, ssl_context=trusted))
+                try:
+                    return await proxied[proxy].handle_async_request(request)
+                except (http.ProxyError, http.ConnectError) as failed:  # the request was not sent
+                    raise http.ConnectError(f"{failed} (through the proxy {without_secrets(proxy)})") from failed
 
-            async def _dial(self, request: Any, address: str) -> Any:
-                extensions = {**request.extensions, "sni_hostname": request.url.host}
+            async def _dial(self, request: Any, address: str, trace: Trace) -> Any:
+                extensions = {**request.extensions, "sni_hostname": request.url.host, "trace": trace}
                 dialled = http.Request(
                     request.method, request.url.copy_with(host=address), headers=request.headers, stream=request.stream,
                     extensions=extensions,
                 )  # fmt: skip
-                return await inner.handle_async_request(dialled)
+                return await direct.handle_async_request(dialled)
 
             async def aclose(self) -> None:
-                await inner.aclose()
+                for inner in (direct, *proxied.values()):
+                    await inner.aclose()
 
         options = {"timeout": ANSWER_S, **options}
         return http.AsyncClient(transport=Checked(), follow_redirects=False, trust_env=False, **options)
-
-
-@functools.cache
-def _public_authorities(http: ModuleType) -> Any:
-    """Load the public certificate authorities only once, since that blocks the event loop."""
-    return http.create_ssl_context(trust_env=False)
 
 
 def own_machine(url: str) -> tuple[str, ...]:

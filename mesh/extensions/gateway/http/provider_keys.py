@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.extensions.gateway.http.connections import authorities, proxy_for
 from gossamer.transport.address import is_loopback
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.tasks import start_later
@@ -70,6 +71,10 @@ class ProviderKeys:
                 self._keys = await self._fetch()
         except (aiohttp.ClientError, OSError, ValueError, RecursionError) as failed:
             problem = str(failed) or f"the provider did not answer in {ANSWER_S:g} s"
+            if isinstance(failed, aiohttp.ClientHttpProxyError):  # its text has the password of the proxy
+                problem = f"the proxy answers with HTTP {failed.status}"
+            elif isinstance(failed, aiohttp.InvalidURL):
+                problem = "the URL of the provider or of the proxy is invalid"
             if problem != self.problem:
                 log.warning("the keys of %s cannot be read: %r", self.issuer, problem)
             self.problem = problem
@@ -107,7 +112,7 @@ def is_protected(url: str) -> bool:
 async def _get(http: aiohttp.ClientSession, url: str) -> dict[str, Any]:
     """Fetch a JSON object. Raises ``ValueError`` and ``aiohttp.ClientError``."""
     body = bytearray()
-    async with http.get(url) as answer:
+    async with http.get(url, proxy=proxy_for(url), ssl=authorities()) as answer:
         async for chunk in answer.content.iter_any():
             body += chunk
             if len(body) > ANSWER_BYTES_MAX:
