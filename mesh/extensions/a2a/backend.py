@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from ssl import SSLContext
 from typing import Any
@@ -45,6 +44,7 @@ from gossamer.mesh.extensions.gateway.http.outbound import (
     token_now,
     without_secrets,
 )
+from gossamer.mesh.extensions.gateway.http.retry_after import pause_behind
 from gossamer.transport.bounded_dict import BoundedDict
 from gossamer.transport.identity import NodeId
 
@@ -52,7 +52,7 @@ ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
 ANSWER_S = 300.0
 CANCEL_S = 5.0  # how long an abandoned turn waits for the agent to cancel its task
 NO_TASK = "00000000-0000-0000-0000-000000000000"
-OUTAGE_STATUSES = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
+OUTAGE_STATUSES = (401, 429, 502, 503, 504)  # statuses that concern every request, and not just one method
 REFUSALS = (ContentTypeNotSupportedError, InvalidParamsError, InvalidRequestError, UnsupportedOperationError)
 
 log = escaping_logger("gossamer.gateway")
@@ -137,8 +137,11 @@ class A2ABackend:
     async def _fetch_card(self, http: httpx.AsyncClient, url: str) -> Any:
         *others, last = (A2ACardResolver(http, each, "") for each in card_urls(url))
         for resolver in others:
-            with suppress(A2AClientError):
+            try:
                 return await resolver.get_agent_card(signature_verifier=self._check)
+            except A2AClientError as failed:
+                if pause_behind(failed) is not None:
+                    raise
         return await last.get_agent_card(signature_verifier=self._check)
 
     def card(self, name: str) -> Any:

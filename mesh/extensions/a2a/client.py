@@ -17,11 +17,12 @@ from gossamer.mesh.extensions.agents.agent import Agent
 from gossamer.mesh.extensions.agents.call import Call
 from gossamer.mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn, describe
 from gossamer.mesh.extensions.gateway.backends.conversation_state import ConversationState
-from gossamer.mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent
+from gossamer.mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent, RateLimited
 from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
 from gossamer.mesh.extensions.gateway.base.external_functions import TIMEOUT_S
 from gossamer.mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
 from gossamer.mesh.extensions.gateway.http.outbound import Token, without_secrets
+from gossamer.mesh.extensions.gateway.http.retry_after import pause_behind
 from gossamer.mesh.messaging.content.part import Part
 from gossamer.transport.bounded_dict import BoundedDict
 
@@ -64,7 +65,8 @@ class A2AConnection(Connection):
         try:
             await self._backend.connect(self._url)
         except NoEndpoint as failed:
-            raise Failure(failed.why) from failed
+            pause_s = pause_behind(failed)
+            raise (Failure(failed.why) if pause_s is None else RateLimited(failed.why, pause_s)) from failed
         try:
             yield self
         finally:
@@ -130,6 +132,8 @@ class A2AConnection(Connection):
         except Exception as failed:
             if not (cause := self._backend.explain(failed)):
                 raise
+            if (pause_s := pause_behind(failed)) is not None:
+                raise RateLimited(cause, pause_s) from failed
             self._has_failed = True
             raise (NotSent if isinstance(failed, Unsent) else Failure)(cause) from failed
 

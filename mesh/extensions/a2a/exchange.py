@@ -15,6 +15,7 @@ from a2a.utils.errors import A2AError
 
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
+from gossamer.mesh.extensions.gateway.http.retry_after import pause_behind
 from gossamer.transport.backoff import Backoff
 
 POLL_S = 0.05  # interval for polling a task that is not streamed
@@ -68,7 +69,7 @@ async def _read(client: Client, request: Any, builder: ReplyBuilder) -> None:
 
 
 async def _get(client: Client, request: Any) -> Any:
-    """Return a task. The request is repeated during an outage, since the task itself may be healthy."""
+    """Return a task. The request is repeated during an outage or a rate limit, since the task itself may be healthy."""
     backoff = Backoff(POLL_S, POLL_MAX_S, Random())
     has_warned = False
     clock = asyncio.get_running_loop().time
@@ -77,12 +78,17 @@ async def _get(client: Client, request: Any) -> Any:
         try:
             return await client.get_task(request)
         except A2AError as failed:
-            if not _is_transient(failed) or clock() >= until:
+            pause_s = backoff.next_s()
+            if (asked_s := pause_behind(failed)) is not None:
+                # A rate limit is no outage, so only the caller's timeout ends this wait.
+                pause_s = max(pause_s, asked_s)
+                until = clock() + pause_s + OUTAGE_S
+            elif not _is_transient(failed) or clock() >= until:
                 raise
             if not has_warned:
                 has_warned = True
                 log.warning("the task %.100r cannot be read; retrying: %.300s", request.id, failed)
-        await asyncio.sleep(backoff.next_s())
+        await asyncio.sleep(pause_s)
 
 
 def _is_transient(failed: A2AError) -> bool:

@@ -26,6 +26,7 @@ from gossamer.mesh.extensions.a2a.questions import note_shown
 from gossamer.mesh.extensions.a2a.task_origins import SPACE
 from gossamer.mesh.extensions.a2a.tasks import Tasks, snapshot
 from gossamer.mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
+from gossamer.mesh.extensions.gateway.http.retry_after import pause_behind
 from gossamer.mesh.extensions.tasks.api.firm_handle import FirmHandle
 from gossamer.mesh.extensions.tasks.extension import TasksExtension
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
@@ -130,7 +131,7 @@ class Push:
                 if pause is None or isinstance(failed, NotAllowed):
                     log.warning("a webhook of the task %s to %r was given up: %s", config.task_id, config.url, failed)
                     break
-                await asyncio.sleep(pause)
+                await asyncio.sleep(max(pause, pause_behind(failed) or 0.0))
         return False
 
     async def _prune(self) -> None:

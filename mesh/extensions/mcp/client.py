@@ -26,6 +26,7 @@ from gossamer.mesh.extensions.gateway.backends.imported import (
     Failure,
     Imported,
     NotSent,
+    RateLimited,
     SessionLost,
     cause_of,
 )
@@ -89,9 +90,10 @@ async def _connected(way: Process | Web) -> AsyncIterator[Connection]:
     try:
         async with session.opened(way.open_events(session.end), "legacy"):
             yield session
-    except Exception as failed:  # noqa: BLE001 - the first error is more useful, unless the token is refused
-        is_refused = getattr(_origin(failed), "status", 0) in (401, 403)
-        raise (await session.explain(failed) if is_refused else first) from None
+    except Exception as failed:  # noqa: BLE001 - the first error is more useful, unless the token or the rate is refused
+        second = await session.explain(failed)
+        is_refused = isinstance(second, RateLimited) or getattr(_origin(failed), "status", 0) in (401, 403)
+        raise (second if is_refused else first) from None
 
 
 class Session(Connection):
@@ -201,6 +203,8 @@ class Session(Connection):
         match _origin(failed):
             case Refusal() as refusal:
                 return refusal.failure
+            case RateLimited() as limited:
+                return limited
             case httpx2.RequestError() as broken:
                 return Failure(explain_network(broken))
             case MCPError(code=types.CONNECTION_CLOSED) if self.has_ended:

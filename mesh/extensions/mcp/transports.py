@@ -24,8 +24,9 @@ from mcp.client.streamable_http import streamable_http_client
 
 from gossamer.mesh.base.waits import wait_until
 from gossamer.mesh.extensions.gateway.backends.http_errors import explain_response
-from gossamer.mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, SessionLost, cause_of
+from gossamer.mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, RateLimited, SessionLost, cause_of
 from gossamer.mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
+from gossamer.mesh.extensions.gateway.http.retry_after import asked_pause_s
 from gossamer.mesh.extensions.http.admission import REQUEST_BYTES_MAX
 from gossamer.transport.tasks import resolve_if_pending
 
@@ -100,6 +101,15 @@ class Refusal(httpx2.RequestError):
         self.status = response.status_code
 
 
+def _as_request_error(limited: RateLimited) -> RateLimited:
+    """Return ``limited`` as an error after which the SDK's older transport stays open: only an ``OAuthError`` does."""
+    from mcp.client.oauth import OAuthError  # here, since it takes a third of a second
+
+    class RequestLimited(RateLimited, OAuthError): ...
+
+    return RequestLimited(str(limited), limited.pause_s)
+
+
 def is_call(request: Any) -> bool:
     """Whether an HTTP request calls a tool."""
     return b'"tools/call"' in request.content
@@ -129,12 +139,14 @@ class Web:
 
     @asynccontextmanager
     async def open_events(self, on_end: Callable[[], None]) -> AsyncIterator[Any]:
-        """Like ``open``, for the transport of protocol 2024-11-05. It sends nothing more after a refused request."""
+        """Like ``open``, for the transport of protocol 2024-11-05. It ends at a refused request, except a 429."""
 
         def note(cause: str) -> None:
             resolve_if_pending(broken, cause)
 
         async def check(response: Any) -> None:
+            if (limited := await self._rate_limit(response)) is not None:
+                raise _as_request_error(limited) if response.request.method == "POST" else Refusal(limited, response)
             if response.is_error:
                 refusal = Refusal(Failure(self._cause(response, await _body(response))), response)
                 note(str(refusal))
@@ -175,6 +187,8 @@ class Web:
         """Raise ``Refusal`` for a response with an error status, unless the SDK needs to read it."""
         request = response.request
         status = response.status_code
+        if request.method == "POST" and (limited := await self._rate_limit(response)) is not None:
+            raise Refusal(limited, response)
         if request.method != "POST" or not response.is_error or request.headers.get("mcp-method") == "server/discover":
             return  # an older server refuses that request in any way, and the SDK then tries the older handshake
         body = await _body(response)
@@ -184,6 +198,10 @@ class Web:
         is_json = response.headers.get("content-type", "").lower().startswith("application/json")
         if status not in (400, 404, 500) or b'"jsonrpc"' not in body or not is_json:
             raise Refusal(Failure(cause), response)
+
+    async def _rate_limit(self, response: Any) -> RateLimited | None:
+        pause_s = asked_pause_s(response.status_code, response.headers)
+        return None if pause_s is None else RateLimited(self._cause(response, await _body(response)), pause_s)
 
     def _cause(self, response: Any, body: bytes) -> str:
         return explain_response(response, body, has_token=bool(self._token))

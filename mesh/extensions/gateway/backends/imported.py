@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any
 
@@ -17,6 +18,7 @@ from gossamer.mesh.base.waits import wait_for_event
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.agent import Agent, Function
 from gossamer.mesh.extensions.agents.call import Call, NotRun
+from gossamer.mesh.extensions.agents.errors import RetryAfter
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.extensions.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
 from gossamer.mesh.extensions.gateway.backends.base import NoEndpoint
@@ -41,6 +43,14 @@ class Failure(Exception):
 
 class NotSent(Failure):
     """The server could not be reached, so it has not received the call."""
+
+
+class RateLimited(Failure):
+    """The server has answered with 429, so the request did not run. The connection is still good."""
+
+    def __init__(self, cause: str, pause_s: float) -> None:
+        super().__init__(cause)
+        self.pause_s = pause_s
 
 
 class SessionLost(Failure):
@@ -102,6 +112,7 @@ class Imported:
         self._connection: Connection | None = None
         self._is_decided = asyncio.Event()  # there is a connection or a problem; until then, calls wait
         self._calls = 0
+        self._limited_until = -inf  # by the loop's clock: the end of the pause that the server has asked for
         self._refusals: list[str] = []  # those that were logged last
 
     async def add(self, name: str | None, namespace: str, type: str, chosen: Iterable[str] | None) -> Agent:
@@ -111,8 +122,7 @@ class Imported:
         """
         self._chosen = None if chosen is None else frozenset([chosen] if isinstance(chosen, str) else chosen)
         try:
-            async with _held(self._connect()) as connection, asyncio.timeout(ANSWER_S):
-                self._tools = await connection.tools()
+            connection = await self._list_tools()
         except Exception as failed:
             raise NoEndpoint(self._where, cause_of(failed)) from failed
         self._report(connection, self._tools)
@@ -130,6 +140,29 @@ class Imported:
             )
         return agents.add(self.agent)
 
+    async def _list_tools(self) -> Connection:
+        """Read the first list of tools, and return the closed connection. This waits for a short rate limit."""
+        deadline = asyncio.get_running_loop().time() + ANSWER_S
+        backoff = Backoff(PAUSE_S, PAUSE_MAX_S, Random())
+        while True:
+            try:
+                async with _held(self._connect()) as connection, asyncio.timeout(ANSWER_S):
+                    self._tools = await connection.tools()
+            except RateLimited as limited:
+                self._note_limit(max(limited.pause_s, backoff.next_s()))
+                if self._limited_until > deadline:
+                    raise
+                await self._wait_for_limit()
+            else:
+                return connection
+
+    def _note_limit(self, pause_s: float) -> None:
+        self._limited_until = max(self._limited_until, asyncio.get_running_loop().time() + pause_s)
+
+    async def _wait_for_limit(self) -> None:
+        while (left_s := self._limited_until - asyncio.get_running_loop().time()) > 0:  # noqa: ASYNC110 - it may grow
+            await asyncio.sleep(left_s)
+
     async def stay_connected(self) -> None:
         """Connect, and reconnect after each failure, until the node stops."""
         backoff = Backoff(PAUSE_S, PAUSE_MAX_S, Random())
@@ -137,18 +170,27 @@ class Imported:
         # The node may have started again.
         self._connection = None
         self._is_decided = asyncio.Event()
+        self._limited_until = -inf
         while True:
             began = clock()
             try:
                 async with _held(self._connect()) as connection:
                     await self._follow(connection)
             except Exception as failed:  # noqa: BLE001 - whatever a server causes, it is tried again
-                self._lose(cause_of(failed))
+                if isinstance(failed, RateLimited):
+                    self._note_limit(failed.pause_s)
+                    self._connection = None
+                    self._is_decided.set()
+                else:
+                    self._lose(cause_of(failed))
             else:
                 continue
             if clock() - began >= PAUSE_MAX_S:
                 backoff.reset()
             await asyncio.sleep(backoff.next_s())
+            await self._wait_for_limit()
+            if not self.agent.problem:
+                self._is_decided.clear()
 
     async def _follow(self, connection: Connection) -> None:
         """Check ``connection`` until it fails. Returns if the server only wants a new session."""
@@ -158,6 +200,9 @@ class Imported:
             try:
                 async with asyncio.timeout(ANSWER_S):
                     tools = await connection.tools()
+            except RateLimited as limited:
+                self._note_limit(limited.pause_s)
+                self._set(connection, self.agent.functions, "")
             except Exception as failed:
                 if has_worked and isinstance(failed, SessionLost):
                     self._hold_calls(connection)
@@ -173,6 +218,8 @@ class Imported:
                 self._gain(connection, tools)
             await asyncio.sleep(GAP_S)
             await wait_for_event(connection.needs_check, CHECK_S)
+            if not connection.has_ended:
+                await self._wait_for_limit()
 
     def _hold_calls(self, connection: Connection) -> None:
         if self._connection is connection:
@@ -240,12 +287,18 @@ class Imported:
 
     async def _call_once(self, tool: Tool, arguments: Any, call: Call) -> Any:
         while (connection := self._connection) is None:
+            if self._is_decided.is_set() and not self.agent.problem:
+                left_s = self._limited_until - asyncio.get_running_loop().time()
+                raise _retry_after("the server has refused a connection with HTTP 429", max(left_s, PAUSE_S))
             if self._is_decided.is_set():
                 raise self._not_run(self.agent.problem)
             await self._is_decided.wait()
         self._calls += 1
         try:
             return await connection.call(tool, arguments, call)
+        except RateLimited as limited:
+            self._note_limit(limited.pause_s)
+            raise _retry_after(cause_of(limited), limited.pause_s) from limited
         except Failure as failed:
             if isinstance(failed, SessionLost):
                 self._hold_calls(connection)
@@ -259,6 +312,12 @@ class Imported:
                 connection.needs_check.set()
 
 
+def _retry_after(cause: str, pause_s: float) -> RetryAfter:
+    error = RetryAfter(pause_s, shared=True)
+    error.args = (f"{cause}; {error}",)
+    return error
+
+
 @asynccontextmanager
 async def _held(connecting: AbstractAsyncContextManager[Connection]) -> AsyncIterator[Connection]:
     """Hold a connection in a task of its own during the block. Raises ``TimeoutError`` after ``ANSWER_S``.
@@ -269,21 +328,23 @@ async def _held(connecting: AbstractAsyncContextManager[Connection]) -> AsyncIte
     opened: asyncio.Future[Connection] = asyncio.get_running_loop().create_future()
     release = asyncio.Event()
 
-    async def hold() -> str:
+    async def hold() -> Failure:
         try:
             async with connecting as connection:
                 opened.set_result(connection)
                 await release.wait()
+        except RateLimited as limited:
+            return RateLimited(cause_of(limited), limited.pause_s)
         except Exception as failed:  # noqa: BLE001 - it is raised as a ``Failure``
-            return cause_of(failed)
-        return ""
+            return Failure(cause_of(failed))
+        return Failure("")
 
     holder = asyncio.create_task(hold())
     try:
         either: list[asyncio.Future[Any]] = [opened, holder]
         await asyncio.wait(either, timeout=ANSWER_S, return_when=asyncio.FIRST_COMPLETED)
         if not opened.done():
-            raise Failure(holder.result()) if holder.done() else TimeoutError()
+            raise holder.result() if holder.done() else TimeoutError()
         yield opened.result()
     finally:
         release.set()

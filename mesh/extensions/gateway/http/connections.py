@@ -1,4 +1,4 @@
-"""How outgoing HTTP connects: by the machine's proxy and certificate settings, and to the first address that answers."""
+"""How outgoing HTTP connects: with the machine's proxy and certificates, and to the first address that answers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from gossamer.transport.address import is_loopback
+from gossamer.transport.address import is_loopback, join_address
 from gossamer.transport.tasks import cancel_and_wait, resolve_if_pending
 
 Trace: TypeAlias = Callable[[str, dict[str, Any]], Awaitable[None]]  # the request extension "trace" of httpx
@@ -29,21 +29,23 @@ def proxy_for(url: str) -> str | None:
     The HTTP libraries would also send requests for loopback there, which the proxy could read and not deliver.
     """
     parts = urlsplit(url)
-    place = parts.netloc.rpartition("@")[2]
+    host = parts.hostname or ""
     proxies = getproxies()
     proxy = proxies.get(parts.scheme) or proxies.get("all")
-    if not proxy or is_loopback(place) or proxy_bypass(place) or _is_in_network(parts.hostname, proxies.get("no", "")):
+    if not proxy or is_loopback(join_address(host, 0)):
+        return None
+    if proxy_bypass(parts.netloc.rpartition("@")[2]) or _is_in_network(host, proxies.get("no", "")):
         return None
     if "://" not in proxy:
         return f"http://{proxy}"
     return proxy if proxy.lower().startswith(("http://", "https://")) else None
 
 
-def _is_in_network(host: str | None, no_proxy: str) -> bool:
+def _is_in_network(host: str, no_proxy: str) -> bool:
     """Whether ``no_proxy`` has a network such as 10.0.0.0/8 with ``host``. The standard library only compares names."""
     for entry in no_proxy.split(","):
         with suppress(ValueError):
-            if ip_address(host or "") in ip_network(entry.strip(), strict=False):
+            if ip_address(host) in ip_network(entry.strip(), strict=False):
                 return True
     return False
 

@@ -14,6 +14,7 @@ import aiohttp
 
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.gateway.http.connections import authorities, proxy_for
+from gossamer.mesh.extensions.gateway.http.retry_after import asked_pause_s
 from gossamer.transport.address import is_loopback
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.tasks import start_later
@@ -78,7 +79,10 @@ class ProviderKeys:
             if problem != self.problem:
                 log.warning("the keys of %s cannot be read: %r", self.issuer, problem)
             self.problem = problem
-            self._next_at = time.monotonic() + self._backoff.next_s()
+            pause_s = self._backoff.next_s()
+            if isinstance(failed, aiohttp.ClientResponseError):
+                pause_s = max(pause_s, asked_pause_s(failed.status, failed.headers or {}) or 0.0)
+            self._next_at = time.monotonic() + pause_s
         else:
             self._fetched_at = time.monotonic()
             self.problem = ""

@@ -171,7 +171,7 @@ async def test_dicts_keep_their_order_both_ways(extra: Any) -> None:
             results = await host.call_each("echo", [ranking])
             for caller in (host, client):
                 results.append(await caller.call("echo", ranking))
-                results.append([each async for each in caller.call("repeat", ranking, stream=True)][0])
+                results += [each async for each in caller.call("repeat", ranking, stream=True) if each]
             if extra is not LARGE:
                 results += [await host.call("echo", ranking, key="one") for _ in range(2)]
     assert {repr(result) for result in results} == {repr(ranking)}

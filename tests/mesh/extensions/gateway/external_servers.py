@@ -54,6 +54,7 @@ class WebServer:
         self.sessions: dict[str, asyncio.Queue[Any]] = {}
         self.token, self.status, self.lost_status, self.calls = "", 0, 404, 0
         self.refusal: web.Response | None = None  # answers the next call at ``/mcp``
+        self.limits: list[str] = []  # the next requests get 429, each with one of these as `Retry-After`
         self.boiled = asyncio.Event()  # calls wait for it
         self.boiled.set()
 
@@ -64,6 +65,8 @@ class WebServer:
         self.sessions.clear()
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
+        if self.limits and (request.method == "POST" or request.path == "/sse"):
+            return web.Response(status=429, headers={"Retry-After": self.limits.pop()})
         if self.status or request.headers.get("authorization", "").removeprefix("Bearer ") != self.token:
             return web.Response(status=self.status or 401)
         match request.method, request.path.split("/")[1:]:

@@ -174,3 +174,12 @@ async def test_what_is_no_provider_is_logged(provider: Provider, body: bytes, ca
     provider.instead = {"body": body}
     assert await provider.who() is None
     assert cause in caplog.text
+
+
+async def test_no_keys_are_fetched_while_the_provider_asks_for_a_pause(provider: Provider) -> None:
+    provider.instead = {"status": 429, "headers": {"Retry-After": "120"}}
+    for provider.now in (0, 119):
+        assert await provider.who() is None
+        provider.instead = None
+    provider.now = 121
+    assert await provider.who() == ADA
