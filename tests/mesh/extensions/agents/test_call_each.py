@@ -193,7 +193,7 @@ def test_the_wait_for_a_stopped_worker_ends(lab: Lab, timeout: float | None, wai
 
 
 def test_a_long_timeout_covers_the_reboot_of_a_crashed_worker(lab: Lab) -> None:
-    worker = lab.worker("a", max_concurrency=2)
+    worker = lab.worker("a", max_concurrency=2, idempotent=True)
     job = lab.start(10, timeout=300)
     lab.world.run_for(1.5)
     worker.crash()
