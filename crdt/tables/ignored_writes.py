@@ -14,7 +14,7 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.edits import is_equal, match_items
 from gossamer.crdt.tables.model import PlainModel
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.shape import Shape
+from gossamer.crdt.tables.shape import REGISTER, Shape
 
 Path = tuple[str | int, ...]
 
@@ -47,12 +47,13 @@ def ignored_write(path: Path) -> InvalidValue:
     return wrong
 
 
-def with_lacking(stored: Value, value: Value) -> Value:
+def with_lacking(shape: Shape, stored: Value, value: Value) -> Value:
     """Return ``stored`` with the fields that only ``value`` has, as an assignment adds them."""
     if type(stored) is dict and type(value) is dict:
-        return value | {key: with_lacking(entry, value.get(key)) for key, entry in stored.items()}
+        fields = {key: entry for key, entry in value.items() if key in shape.fields}
+        return fields | {key: with_lacking(shape.at(key), entry, value.get(key)) for key, entry in stored.items()}
     if type(stored) is list and type(value) is list and len(stored) == len(value):
-        return [*map(with_lacking, stored, value)]
+        return [with_lacking(shape.entries or REGISTER, *pair) for pair in zip(stored, value, strict=True)]
     return stored
 
 

@@ -111,6 +111,12 @@ def outline_of(model: Model) -> Outline:
     return Outline(shape_outlines(model.shape), described, writer.is_complete)
 
 
+def has_all_defaults(outline: TypeOutline) -> bool:
+    """Whether it has the default of each optional field. That of a ``default_factory`` needs the class."""
+    has_defaults = all(field.is_required or field.default for field in outline.fields)
+    return has_defaults and all(map(has_all_defaults, (*outline.parts, *(field.type for field in outline.fields))))
+
+
 def has_validators(model: Model) -> bool:
     """Whether a class or an annotation in ``model`` may refuse or change a value by code of its own."""
     metadata: list[Any] = []

@@ -10,7 +10,7 @@ import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.model import known_fields
+from gossamer.crdt.tables.model import known_fields, stored_form
 from gossamer.crdt.tables.outline import LIMITS, FieldOutline, Outline, ShapeOutline, TypeOutline
 from gossamer.crdt.tables.shape import Shape
 from gossamer.crdt.typed.plain import is_same
@@ -39,7 +39,7 @@ class OutlinedModel:
 
     def record(self, plain: Value) -> Any:
         """Return the scalar fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
-        fields = _read(self._type, self.normalised(plain) if self.shape.is_nested else plain)
+        fields = _read(self._type, known_fields(self.shape, plain) if self.shape.is_nested else plain)
         for field in self._type.fields:
             if field.key not in fields:
                 raise InvalidValue(f"the record lacks {field.key!r}, and its default needs the model's class")
@@ -62,11 +62,11 @@ class OutlinedModel:
         return [SimpleNamespace(**dict(zip(columns, row))) for row in zip(*columns.values())]  # noqa: B905
 
     def normalised(self, plain: Value) -> Value:
-        return self._defaults | known_fields(self.shape, plain) if type(plain) is dict else plain
+        return _as_written(self._type, known_fields(self.shape, plain))
 
     def field_value(self, field: FieldOutline, plain: Value) -> Any:
         """Return a field of a record that fits, with its nested scalars in their classes."""
-        return _read(field.type, self.normalised(plain)[field.key])
+        return _read(field.type, (self._defaults | known_fields(self.shape, plain))[field.key])
 
     def column_value(self, name: str, plain: Value) -> Any:
         """``plain`` as the column ``name`` would hold it, whatever the limits of its field. Raises ``InvalidValue``."""
@@ -101,6 +101,24 @@ def _shape_of(outlines: tuple[ShapeOutline, ...]) -> Shape:
         shape.entries = None if outline.entries is None else shapes[outline.entries]
         shape.identity = outline.identity
     return shapes[0]
+
+
+def _as_written(outline: TypeOutline, plain: Value) -> Value:
+    """``plain`` with the constant defaults that it lacks, and with its numbers in the types of their fields."""
+    match outline.kind, plain:
+        case "structure", dict():
+            defaults = {field.key: field.default[0] for field in outline.fields if field.default}
+            fields = defaults | plain
+            return fields | {it.key: _as_written(it.type, fields[it.key]) for it in outline.fields if it.key in fields}
+        case "dict", dict():
+            return {key: _as_written(outline.parts[1], entry) for key, entry in plain.items()}
+        case "list", list():
+            return [_as_written(outline.parts[0], item) for item in plain]
+        case "tuple", list() if len(plain) == len(outline.parts):
+            return [*map(_as_written, outline.parts, plain)]
+        case "float" | "Decimal", _ if type(plain) in (int, float):
+            return stored_form(msgspec.convert(plain, outline.cls))
+    return plain
 
 
 def _read(outline: TypeOutline, plain: Value) -> Any:

@@ -1,7 +1,7 @@
 """``save``, ``revert`` and ``changed``, with generated models, edits and cuts. The oracles are plain Python."""
 
 from collections import Counter as Bag
-from copy import deepcopy
+from copy import copy, deepcopy
 from dataclasses import astuple, dataclass, field, make_dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -190,6 +190,42 @@ def test_an_assignment_fixes_the_added_fields_of_nested_models_and_items():
         doc.table("t", invoice)["x"] = invoice(line(3), [line(1), line(2)], {"monday": line(3)})
     read = doc.table("t", invoice_with(vat=21)[0])["x"]
     assert [line.vat for line in (read.total, *read.lines, read.by_day["monday"])] == [19] * 4
+
+
+@pytest.mark.parametrize("holder", ["record", "nested", "item"])
+@pytest.mark.parametrize(
+    ("old_field", "new_field", "edited"),
+    [
+        (None, (int, 19), 7),
+        (None, (float, field(default_factory=lambda: 0.5)), 7.5),
+        ((int, 2), (float, 0.0), 7.5),
+        ((int, 2), (Decimal, Decimal(0)), Decimal("7.50")),
+    ],
+)
+def test_an_assignment_does_not_write_what_the_model_has_added_or_converted(holder, old_field, new_field, edited):
+    def version(rate):
+        line = make_dataclass("Line", [("dish", str, "tea"), *([("rate", *map(copy, rate))] if rate else [])])
+        if holder == "record":
+            return line, line()
+        order = make_dataclass("Order", [("held", line if holder == "nested" else list[line])])
+        return order, order(line() if holder == "nested" else [line()])
+
+    def line_of(record):
+        return record if holder == "record" else record.held if holder == "nested" else record.held[0]
+
+    ann, bob = Document("ann", lambda: 1_800_000_001_000), Document("bob", lambda: 1_800_000_000_000)
+    old, record = version(old_field)
+    ann.table("t", old)["x"] = record
+    sync(ann, bob)
+    new, _ = version(new_field)
+    with bob.table("t", new).edit("x") as record:
+        line_of(record).rate = edited
+    ann.hlc.observe(bob.hlc.now)  # so that her write is the later one
+    record = ann.table("t", new)["x"]
+    line_of(record).dish = "tea" if holder == "item" else "soup"
+    ann.table("t", new)["x"] = record
+    sync(ann, bob)
+    assert line_of(ann.table("t", new)["x"]) == replace(line_of(record), rate=edited)
 
 
 @dataclass

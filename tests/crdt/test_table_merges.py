@@ -2,8 +2,9 @@
 
 from copy import deepcopy
 from itertools import count
+from random import Random
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer.crdt import Document
@@ -58,6 +59,7 @@ def replicas_of(rng):
 
 @some
 @given(st.randoms(use_true_random=True), st.booleans())
+@example(Random(433650312), False)  # an assignment repeats the default of a list, from which another removes an item
 def test_edits_of_different_fields_stay_and_deletes_and_writes_win(rng, by_snapshot):
     replicas = replicas_of(rng)
     names = replicas[-1].names

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.core.value import check_key
+from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.document import Document
 from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.rows import Rows
@@ -92,33 +92,36 @@ class ClientBatch:
     async def _commit(self) -> None:
         if not self._writes:
             return
-        await self._dry_run()
+        stored = [await table._stored(self._ids_in(table._key)) for table in self._tables]
+        self._dry_run(stored)
+        views = [table._views_of(records) for table, records in zip(self._tables, stored, strict=True)]
         first, *others = self._tables
         kind = requests.BatchWithTrash if any(table._has_trash for table in self._tables) else requests.WriteBatch
-        request = partial(kind, others=[table._target() for table in others], writes=self._writes)
-        failed = await first._write("batch", request)
+        request = partial(kind, others=[*map(ClientTable._target, others, views[1:])], writes=self._writes)
+        failed = await first._write("batch", request, views=views[0])
         if failed is not None:
             write = self._writes[failed]
             missing = KeyError(write.id)
             missing.add_note(f"The table {self._tables[write.table]._key!r} has no such record. Nothing was written.")
             raise missing
 
-    async def _dry_run(self) -> None:
+    def _ids_in(self, key: str) -> list[str]:
+        return sorted({write.id for write in self._writes if self._tables[write.table]._key == key})
+
+    def _dry_run(self, stored: list[dict[str, Value]]) -> None:
         """Raise ``InvalidValue`` if a write would fail with a model's own code, which the member cannot run.
 
-        One write may build on another, so all writes to such a table are made on a copy of their records.
+        One write may build on another, so all writes to such a table are made on a copy of their records, which
+        ``stored`` has for each table.
         """
-        with_code = {table._key: table for table in self._tables if not table._is_complete}
-        writes = [(self._tables[it.table], it) for it in self._writes if self._tables[it.table]._key in with_code]
-        if not writes:
+        with_code = {table._key: number for number, table in enumerate(self._tables) if not table._is_complete}
+        if not with_code:
             return
         copy = Document("rehearsal", keep_history=False)
-        for key, table in with_code.items():
-            ids = {write.id for used, write in writes if used._key == key}
-            table._copy_of(await table._stored(sorted(ids)), copy)
+        for number in with_code.values():
+            self._tables[number]._rehearsal(stored[number], copy)
         with suppress(KeyError):  # the member reports it
-            for table, write in writes:
-                if isinstance(write, requests.BatchPut):
-                    table._try_put(copy, write.id, write.record)
-                else:
+            for write in self._writes:
+                table = self._tables[write.table]
+                if table._key in with_code:
                     write.apply(Rows(copy, table._key, table._model, is_restoring=True))

@@ -1,7 +1,7 @@
 """The tests of a node's table also pass on a blocking client's, except for the differences that the manual lists."""
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field, make_dataclass
 from importlib import import_module
 
 import pytest
@@ -25,7 +25,6 @@ DIFFERENCES = {
     "a write that arrives during an `edit`": r"keep_their_identity\[(1|6|9|12|15|16)\]",
     "a key that holds another type": "wrong_uses_are_refused",
     "an integer beyond 64 bits, a lone surrogate": r"names_its_field.*(1180591|ud800)",
-    "an assignment to a record of an earlier model": r"(hide_is_refused|other_fields_too).*assign|fixes_added_fields",
     "records that do not fit the model": "logged_once_for_each_cause|decodes_only_its_result",
     "a validator that reads a table": None,
     "a `watch`": None,
@@ -101,3 +100,14 @@ def test_a_validator_that_reads_a_table_gets_a_clear_error(client):
     notes["a"] = Note("tea")
     with pytest.raises(InvalidValue, match="validator"):
         client.table("links", Link).add(Link("a"))
+
+
+def test_the_last_assignment_of_a_batch_holds_in_a_record_of_an_earlier_model(client):
+    old = make_dataclass("Shelf", [("stock", dict[str, int])])
+    new = make_dataclass("Shelf", [("stock", dict[str, int]), ("rows", list[int], field(default_factory=lambda: [1]))])
+    client.table("shelves", old)["a"] = old({"tea": 1})
+    shelves = client.table("shelves", new)
+    with client.batch() as batch:
+        batch.put(shelves, "a", new({}, [2]))
+        batch.put(shelves, "a", new({"tea": 1}))
+    assert shelves["a"] == new({"tea": 1}, [1])
