@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import inspect
-import re
 from collections import deque
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from contextlib import suppress
-from datetime import date
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -22,8 +19,6 @@ from gossamer.mesh.extensions.tasks.journal.entries import CallDigested
 PARTS_MAX = 32  # per call; a value that would need more has one digest as a whole
 KEY_CHARS_MAX = 40
 ARGUMENT_LIST = "the list of arguments"
-GIST_DEPTH_MAX = 4
-DATE = re.compile(r"\d{4}-\d\d-\d\d")
 
 
 def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]) -> CallDigested:
@@ -36,24 +31,7 @@ def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Map
     labeled = {f"argument {position}": value for position, value in enumerate(arguments, 1)}
     labeled |= {f"argument {positions.get(name, name)}": value for name, value in named.items()}
     target = str(getattr(function, "__name__", ""))[:STEP_CHARS_MAX]
-    return CallDigested("", "once", digests_of(labeled), target, gist=b"" if labeled else _bound_digest(function))
-
-
-def _bound_digest(function: Callable[..., Any]) -> bytes:
-    """Return a digest of a function's closure, which may hold its arguments. Objects change, and are left out."""
-    bound = list(getattr(function, "__defaults__", None) or ())
-    for cell in getattr(function, "__closure__", None) or ():
-        with suppress(ValueError):  # the variable has no value yet
-            bound.append(cell.cell_contents)
-    return digest([value for value in bound if type(value) in SCALARS])
-
-
-def identity_of(call: CallDigested) -> Hashable:
-    """Return what two calls of ``once`` share if they have the same function and arguments, or None if unknown."""
-    arguments = {value for path, value in call.digests.items() if path != ARGUMENT_LIST}
-    if call.kind != "once" or call.target in ("", "<lambda>") or arguments == {OPAQUE}:
-        return None
-    return call.target, call.gist, frozenset(call.digests.items())
+    return CallDigested("", "once", digests_of(labeled), target)
 
 
 def _positions_of(function: Callable[..., Any]) -> dict[str, int]:
@@ -70,17 +48,7 @@ def _positions_of(function: Callable[..., Any]) -> dict[str, int]:
 
 
 def question_call(text: str, data: Any) -> CallDigested:
-    return CallDigested("", "question", digests_of({"text": text, "data": data}), gist=_gist(data))
-
-
-def _gist(value: Any, depth: int = GIST_DEPTH_MAX) -> bytes:
-    """Return a digest without dates and the order of texts, since unchanged code gets them from a clock or a set."""
-    if isinstance(value, str | date):
-        return digest(DATE.sub("", str(value)))
-    if isinstance(value, list) and all(type(item) is str for item in value):
-        return digest(sorted(value))
-    parts = _parts_of(value) if depth else {}
-    return digest({path: _gist(part, depth - 1) for path, part in parts.items()} or value)
+    return CallDigested("", "question", digests_of({"text": text, "data": data}))
 
 
 def child_call(task: str, arguments: Any) -> CallDigested:

@@ -1,37 +1,32 @@
 """Detects non-determinism: compares a replay's calls with the recorded ones, and holds (stops) a task that differs.
 
-A task is held in seven cases:
+A task is held if:
 
-1. Other code makes a recorded ``once``, question or child with other arguments. An argument that also differs between
-   two runs of the same code, such as a time, is only reported. So the first difference leads to a second replay.
-2. A new ``once`` would begin, while one that other code has recorded was not called. It may have been renamed.
-3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
-4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
-5. A retry reaches a critical section that has results, and another caller has had the lock. ``leases`` finds that.
-6. A new ``once`` has the function and the arguments of a completed one that was not called, whatever the code.
-7. A new ``once`` would follow an answered question whose data have changed since the answer, whatever the code. The
-   change counts only if two replays in a row show the same new data.
+1. New code gives a recorded ``once``, child or question other arguments. An argument that also differs between two runs
+   of the same code, such as a time, is only reported. So the first difference leads to a second replay.
+2. A new ``once`` or child would begin, while a recorded one was skipped, or has lost its arguments to it, as in a loop
+   over a set. Likewise a new question without a name, in the place of an answered one.
+3. A new ``once`` or child would follow an answer that was given for other data.
+4. A retry enters a lock's block that has results, and another caller has had the lock. ``leases`` finds that.
 
-A child counts as a ``once``. After a difference the replay continues up to its first new work, so that two replays are
-enough for any number of calls.
+Only the first case depends on the code. After a difference the replay continues up to its first new work, so that two
+replays are enough for any number of calls.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.agents.digests import digest
-from gossamer.mesh.extensions.tasks.execution.call_digests import identity_of
 from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from gossamer.mesh.extensions.tasks.journal.call_records import differing
 from gossamer.mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
 
 SHOWN_MAX = 3  # calls in a reason, and paths for each
-DATA_PATHS = ("data", "the items of data")  # the beginnings of the paths in the data of a question
 KINDS: dict[CallKind, str] = {"once": "`once`", "question": "question", "child": "child"}
 
 log = escaping_logger("gossamer.tasks")
@@ -59,20 +54,12 @@ class ReplayCheck:
         self.has_other_data = False  # a question was answered for other data than it shows now
         self.tolerated = ""  # the first difference that does not hold the task
         self._called: set[str] = set()
-        # The calls of other code that this replay has not made yet.
-        self._missing = {
-            name: record.entry
-            for name, record in journal.status.call_records.expected.items()
-            if record.code != code and self._has_begun(name)
-        }
+        self._missing: dict[str, CallDigested] = {}  # the recorded calls that this replay has not made yet
+        self._expect(journal.status.call_records.expected)
         self._position = 0  # of the latest outcome that this replay has come to
         # The recorded calls that got other arguments, with the paths of those; by each such path and its old digest.
         self._displaced: dict[tuple[str, bytes], list[tuple[CallDigested, set[str]]]] = {}
-        # Each recorded ``once`` that this replay has not called, by its function and arguments.
-        self._uncalled: dict[Hashable, set[str]] = {}
-        self.expect_again(list(journal.status.call_records.expected))
-        # The questions that got other data, each as this replay and as the one before it has asked it.
-        self._other_data: dict[str, tuple[CallDigested, CallDiffered | None]] = {}
+        self._other_data: dict[str, str] = {}  # the questions that show other data now, with their differences
 
     @property
     def summary(self) -> str:
@@ -93,12 +80,14 @@ class ReplayCheck:
 
     # -- recorded calls ----------------------------------------------------------------------------------------------
 
-    def expect_again(self, names: list[str]) -> None:
-        """Note that a new run of a function has yet to repeat these operations, unless their start was withdrawn."""
+    def _expect(self, names: Iterable[str]) -> None:
         expected = self._journal.status.call_records.expected
-        for name in filter(self._has_begun, names):
-            if name in expected and (identity := identity_of(expected[name].entry)):
-                self._uncalled.setdefault(identity, set()).add(name)
+        self._missing |= {name: expected[name].entry for name in names if name in expected and self._has_begun(name)}
+
+    def expect_again(self, names: list[str]) -> None:
+        """Note that the next try of a step has to repeat these calls, since it is a replay too."""
+        self._expect(names)
+        self._called.update(step for name in names if name in self._missing for step in self._missing[name].steps)
 
     def compare(self, operation: Operation) -> None:
         """Note that the function calls ``operation``, and compare its arguments if they are recorded."""
@@ -122,13 +111,11 @@ class ReplayCheck:
         record = records.by_name.get(name)
         if record is None or record.entry.kind != call.kind:
             return
-        if self._uncalled:
-            self._uncalled.get(identity_of(record.entry), set()).discard(name)
         paths = differing(record.entry.digests, call.digests)
         if not paths:
             return
         if call.kind == "question":
-            self._other_data.setdefault(name, (call, record.last))
+            self._other_data[name] = _difference(record.entry, paths)
 
         for path in paths:
             self._displaced.setdefault((path, record.entry.digests[path]), []).append((record.entry, paths))
@@ -153,7 +140,7 @@ class ReplayCheck:
             )
 
     def missing(self) -> list[CallDigested]:
-        """Return the calls of other code that this replay has neither made, nor passed inside a finished step."""
+        """Return the recorded calls that this replay has neither made, nor passed inside a finished step."""
         for name, call in list(self._missing.items()):
             if any(map(self._has_passed, call.steps)):
                 del self._missing[name]
@@ -189,45 +176,19 @@ class ReplayCheck:
         if operation.call is None or not self.is_new(operation):
             return []
         if operation.call.kind != "question":
-            return self._missing_effects() or self._skipped_twins(operation.call)
+            return self._missing_effects()
         has_name = operation.call.digests["text"] != digest(operation.name)
         return [] if has_name else list(filter(self._may_be_reworded, self.missing()))
 
-    def _skipped_twins(self, call: CallDigested) -> list[CallDigested]:
-        """Return each completed ``once`` that ``call`` would repeat, unless a finished step or a checkpoint has it."""
-        status = self._journal.status
-        expected = status.call_records.expected
-        names = sorted(self._uncalled.get(identity_of(call), ())) if self._uncalled else ()
-        twins = (expected[name].entry for name in names if name in expected and not status.has_failed(name))
-        return [twin for twin in twins if not any(step in status.outcomes for step in twin.steps)]
-
     def judge_answers(self, *, with_open: bool = False) -> None:
-        """Add a difference for each answered question whose data differ from the record, unless they vary."""
-        status = self._journal.status
-        varying: list[CallDiffered] = []
-        has_doubt = False
-        for name, (call, last) in list(self._other_data.items()):
-            record = status.call_records.by_name.get(name)
-            if record is None or not (with_open or status.answer_to(name)):
-                continue
-            del self._other_data[name]
-            paths = {path for path in differing(record.entry.digests, call.digests) if path.startswith(DATA_PATHS)}
-            if not paths or call.gist == record.entry.gist:
-                continue
-            alike = set() if last is None else paths - differing(last.digests, call.digests)
-            is_doubted = not alike and not (last and last.is_doubted)
-            has_doubt |= is_doubted
-            if alike:
-                self._journal.add(CallDiffered(name, call.digests))
-            else:
-                varying.append(CallDiffered(name, call.digests))
-            if alike or is_doubted:
-                self.differences.append(_difference(record.entry, alike or paths))
-                self.is_certain |= bool(alike)
+        """Add a difference for each answered question whose text or data differ from the record."""
+        for name in list(self._other_data):
+            if with_open or self._journal.status.answer_to(name):
+                difference = self._other_data.pop(name)
+                if difference not in self.differences:
+                    self.differences.append(difference)
+                self.is_certain = True
                 self.has_other_data = True
-        # The next replay has to settle all of them. Otherwise two questions could ask for another replay in turns.
-        for entry in varying:
-            self._journal.add(replace(entry, is_doubted=has_doubt))
 
     def _may_be_reworded(self, call: CallDigested) -> bool:
         """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from msgspec.structs import replace
-
 from gossamer.mesh.extensions.tasks.journal.entries import CallDiffered, CallDigested
 
 Digests: TypeAlias = dict[str, bytes]
@@ -26,7 +24,6 @@ class CallRecord:
     code: bytes
     seen: dict[bytes, Digests]  # the last digests, by the fingerprint of the code
     varying: frozenset[str] = frozenset()  # the paths that have differed between two runs of the same code
-    last: CallDiffered | None = None
 
     def varying_with(self, code: bytes, digests: Digests) -> frozenset[str]:
         """Return what ``varying`` is after a run of ``code`` that has these digests."""
@@ -82,16 +79,6 @@ class CallRecords:
             record = self.by_name[entry.name]
             record.varying = record.varying_with(self.code, entry.digests)
             record.seen[self.code] = entry.digests
-            record.last = entry
-
-    def forget_doubts(self) -> None:
-        """Let the next replay count as the first of two, since the node of the last one has stopped.
-
-        A deploy may have changed another module meanwhile, and its new value would seem to vary between runs.
-        """
-        for record in self.by_name.values():
-            if record.last is not None and record.last.is_doubted:
-                record.last = replace(record.last, is_doubted=False)
 
     def accept(self) -> None:
         """Let the calls of the next replay count as the recorded ones."""

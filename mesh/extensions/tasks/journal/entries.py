@@ -178,7 +178,7 @@ class CallDigested(JournalEntry, frozen=True, tag="digested"):
     target: str = ""  # the name of its function or task
     steps: tuple[str, ...] = ()  # the steps that enclose it
     handles_error: bool = False  # it was called while an exception was being handled
-    gist: bytes = b""  # a digest of the closure of a ``once`` without arguments, or of what a question is about
+    # Journals of 0.8 have one more field, of bytes.
 
 
 class CallDiffered(JournalEntry, frozen=True, tag="differed"):
@@ -186,7 +186,7 @@ class CallDiffered(JournalEntry, frozen=True, tag="differed"):
 
     name: str
     digests: dict[str, bytes]
-    is_doubted: bool = False  # the replay ends, so that the next one shows whether they vary between runs
+    # Journals of 0.8 have one more field, a bool.
 
 
 class Sampled(JournalEntry, frozen=True, tag="sampled"):

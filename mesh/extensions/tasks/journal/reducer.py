@@ -83,7 +83,7 @@ from gossamer.mesh.extensions.tasks.journal.inbox import Signal
 from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of
 from gossamer.mesh.extensions.tasks.journal.status import KEEP_MS, Attempt, Outcome, OutcomeEntry, Status, TaskEvent
-from gossamer.mesh.extensions.tasks.journal.timeline import CAUSES, NODE_IS_LEAVING, command_text, start_text
+from gossamer.mesh.extensions.tasks.journal.timeline import CAUSES, command_text, start_text
 
 # An owner that writes one of these has got beyond the replay, so the task is no longer held.
 _Advance: TypeAlias = (
@@ -431,8 +431,6 @@ def _on_started(status: Status, entry: Started) -> None:
     status.epoch = (entry.epoch, entry.node)
     status.starts += 1
     status.call_records.start(entry.code, entry.tree)
-    if status.owner.released is None or status.owner.released.reason == NODE_IS_LEAVING:
-        status.call_records.forget_doubts()
     status.submission.key_obstacle = ""
     status.began_ms = status.began_ms or entry.at_ms
     status.version = entry.version or status.version or None

@@ -57,7 +57,7 @@ def test_a_record_of_0_4_is_compared_by_its_own_fingerprint() -> None:
 @pytest.mark.parametrize("amounts", [[100], [120], [120, 130], [120, 100]])
 def test_a_yes_counts_only_for_the_data_that_were_shown(shop: Shop, helper: type, amounts: list[int]) -> None:
     async def order(ctx: TaskContext) -> None:
-        await ctx.ask("go", {"amount": helper.amount, "at": time.time()})
+        await ctx.ask("go", {"amount": helper.amount})
         await ctx.once("charge", shop.do, helper.amount)
 
     helper.amount = 100
@@ -71,25 +71,41 @@ def test_a_yes_counts_only_for_the_data_that_were_shown(shop: Shop, helper: type
     assert ("in data.amount" in shop.task.reason) == (amounts[-1] != 100)
 
 
+@pytest.mark.parametrize("shown_in", ["data", "text"])
 @pytest.mark.parametrize(
-    ("before", "after"),
+    "value",
     [
-        (date(2026, 1, 30), date(2026, 1, 31)),
-        ({"amount": 5, "note": "asked on 2026-01-30"}, {"amount": 5, "note": "asked on 2026-01-31"}),
-        ({"to": ["ann", "bob"]}, {"to": ["bob", "ann"]}),
+        lambda run: 100 + run,
+        lambda run: str(date(2026, 1, 1 + run)),
+        lambda run: ["ann", "bob"] if run == 0 else ["bob", "ann"],
     ],
+    ids=["a price that keeps moving", "a date", "an order"],
 )
-def test_todays_date_and_the_order_of_a_set_hold_no_task(shop: Shop, helper: type, before, after) -> None:
-    async def order(ctx: TaskContext) -> None:
-        await ctx.ask("go", helper.data)
-        await ctx.once("charge", shop.do, 5)
+def test_no_effect_follows_an_answer_for_a_value_that_varies(shop: Shop, shown_in: str, value) -> None:
+    runs = count()
 
-    helper.data = before
+    async def order(ctx: TaskContext) -> None:
+        shown = value(next(runs))
+        await (ctx.ask("go", shown) if shown_in == "data" else ctx.ask(f"Is {shown} right?", name="go"))
+        await ctx.once("charge", shop.do, shown)
+
     shop.start(order)
-    helper.data = after
+    assert shop.check(order) == "held"
     shop.deploy(order)
     shop.answer()
-    assert shop.effects == [5]
+    assert shop.effects == []
+    assert f"differs from the recorded call in {shown_in}" in shop.task.reason
+
+
+def test_a_time_in_a_question_holds_no_task_that_has_no_further_effect(shop: Shop) -> None:
+    async def order(ctx: TaskContext) -> None:
+        await ctx.ask("go", {"at": time.time()})
+        await ctx.step("note", shop.do, 5)
+
+    shop.start(order)
+    shop.deploy(order)
+    shop.answer()
+    assert (shop.task.state, shop.effects) == ("completed", [5])
 
 
 @pytest.mark.parametrize("again", ["restart", "next try"])
@@ -111,26 +127,43 @@ def test_a_once_under_a_new_name_does_not_repeat_its_effect(shop: Shop, again: s
     if again == "restart":
         shop.deploy(order)
         shop.answer()
-    assert shop.effects == sorted(set(amounts))
-    assert ("skipped the `once` 'refund-0'" in shop.task.reason) == (amounts == (30, 30))
+    assert shop.effects == [30]
+    assert "skipped the `once` 'refund-0'" in shop.task.reason
 
 
-@pytest.mark.parametrize("is_lambda", [False, True])
-def test_closures_of_one_function_are_different_calls(shop: Shop, is_lambda: bool) -> None:
+def test_a_step_that_succeeds_without_the_once_of_its_first_try_holds_nothing(shop: Shop) -> None:
+    tries = count()
+
     async def order(ctx: TaskContext) -> None:
-        for person in "ab" if ctx.epoch == 1 else "ba":
+        async def prepare() -> None:
+            if not next(tries):
+                await ctx.once("open", shop.do, "open")
+                raise ConnectionError
 
-            async def pay(person: str = person) -> None:
-                await shop.do(person)
-
-            await ctx.once(f"pay-{person}", (lambda: pay()) if is_lambda else pay)
-            if ctx.epoch == 1:
-                await ctx.ask("go")
+        await ctx.options(retries=1).step("prepare", prepare)
+        await ctx.once("charge", shop.do, "charge")
 
     shop.start(order)
+    assert (shop.task.state, shop.effects) == ("completed", ["open", "charge"])
+
+
+def test_a_branch_that_another_module_has_changed_does_not_pay_again(shop: Shop, helper: type) -> None:
+    async def order(ctx: TaskContext) -> None:
+        await ctx.once(f"pay by {helper.method}", shop.do, helper.method)
+        await ctx.ask("go")
+
+    helper.method = "card"
+    shop.start(order)
+    helper.method = "transfer"
+    assert shop.check(order) == "held"
     shop.deploy(order)
     shop.answer()
-    assert (shop.task.state, shop.effects) == ("completed", ["a", "b"])
+    assert shop.effects == ["card"]
+    helper.method = "card"
+    shop.deploy(order)
+    shop.world.run_for(60)
+    shop.result()
+    assert shop.effects == ["card"]
 
 
 def refunding(effects: list[str], is_down: list[bool]):
