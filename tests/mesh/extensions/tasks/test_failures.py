@@ -215,8 +215,8 @@ def test_a_local_class_matches_in_each_call_of_its_function() -> None:
     assert isinstance(rebuild(failure), first) and isinstance(rebuild(failure), second)
 
 
-def test_a_class_that_is_not_loaded_matches_its_bases_and_is_not_imported(tmp_path: Path, monkeypatch) -> None:
-    (tmp_path / "not_loaded.py").write_text("class Missing(Exception): pass")
+def test_a_class_that_cannot_be_loaded_matches_its_bases(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "not_loaded.py").write_text("class Renamed(ConnectionError): pass")
     monkeypatch.syspath_prepend(tmp_path)
     error = type("Missing", (ConnectionError, Fatal), {"__module__": "not_loaded"})(errno.EPIPE, "broken")
     failure, message = describe(error), str(error)
