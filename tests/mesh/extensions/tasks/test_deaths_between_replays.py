@@ -65,6 +65,7 @@ def test_a_thread_that_kills_its_node_between_two_replays_still_fails_its_task()
         time.sleep(1000)
 
     async def approved(ctx: TaskContext) -> None:
+        await asyncio.to_thread(time.sleep, 0.1)  # after a difference, the other branch could not begin
         await ctx.once("reserve", reserve, time.time())
         await ctx.sleep(20, "cooling off")
         await ctx.once("pay", asyncio.sleep, 0)
