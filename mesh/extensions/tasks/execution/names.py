@@ -22,60 +22,84 @@ NAME_BYTES_MAX = 32 << 10  # a question is its own name
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 DIGEST_BYTES = 8
 FRAMES_MAX = 16
+CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
+NUMBER_LOADS = ("LOAD_CONST", "LOAD_SMALL_INT")
 ENGINE_PACKAGES = ("asyncio", "concurrent", "threading")
 JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
 SAMPLE = f"{TIMER}sample/"  # the prefix of a time or an id that the next checkpoint ends
 LASTING_SAMPLE = f"{TIMER}{NAMED}{SAMPLE}"  # of one that outlasts checkpoints
 
 
+class SleepPlace(NamedTuple):
+    """What the journal records about the call of a sleep without a name."""
+
+    line: str = ""  # "FUNCTION:LINE"
+    call: bytes = b""  # see ``_call_digests``
+
+
 class SleepSite(NamedTuple):
     """Where a sleep without a name is called. A replay finds the sleep by this if its duration varies.
 
-    The line distinguishes two sleeps of a function even if a replay skips one, as it does with a wait for a time that
-    has passed. If only the layout of the code has changed, its lines mean nothing, but the order still holds.
+    This distinguishes two sleeps of a function even if a replay skips one, as with a wait for a time that has passed.
     """
 
-    place: str = ""  # "FUNCTION:LINE"
+    place: SleepPlace = SleepPlace()
+    calls: frozenset[bytes] = frozenset()  # all that its function has
 
     @classmethod
     def of(cls, caller: FrameType) -> SleepSite:
         code = caller.f_code
+        by_offset, calls = _call_digests(code)
         # The line counts from the start of the function, so that an edit above the function does not change it.
-        return cls(f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}")
+        line = f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}"
+        return cls(SleepPlace(line, by_offset.get(caller.f_lasti, b"")), calls)
 
-    def may_have_moved(self, timer: TimerStarted, status: Status) -> bool:
-        """Return whether ``timer`` began in this function, and its line may have moved since."""
-        if timer.place.partition(":")[0] != self.place.partition(":")[0]:
-            return False
-        return status.call_records.was_reformatted
+    def has_begun(self, timer: TimerStarted) -> bool:
+        """Return whether ``timer`` is from this call. Its line counts only if the function no longer has its call."""
+        return timer.call == self.place.call if timer.call in self.calls else timer.place == self.place.line
 
-    def is_past(self, timer: TimerStarted, status: Status, seen: int, last_waits: frozenset[str]) -> bool:
-        """Return whether the function has gone beyond ``timer``, so that its order no longer identifies it."""
-        if not self.may_have_moved(timer, status):
-            return False
-        name = TIMER + timer.name
-        if name in status.outcomes:
-            return status.outcomes[name].position <= seen
-        return timer.place != self.place and name not in last_waits
+
+@lru_cache(256)
+def _call_digests(function: CodeType) -> tuple[dict[int, bytes], frozenset[bytes]]:
+    """Return a digest for each call in ``function``, by the offsets of its instructions, and the set of those.
+
+    It covers the names and constants in the call, and its rank among equal calls, so it survives a move.
+    """
+    # Each instruction has two bytes, and the first and last position of its expression.
+    spans = [((line or 0, column or 0), (last or 0, end or 0)) for line, last, column, end in function.co_positions()]
+    instructions = list(dis.get_instructions(function))
+    words = sorted(
+        (spans[instruction.offset // 2], ascii(instruction.argval))
+        for instruction in instructions
+        if isinstance(instruction.argval, str)
+        or (instruction.opname in NUMBER_LOADS and isinstance(instruction.argval, int | float))
+    )
+    equal_calls = defaultdict(list)
+    for first, last in sorted({spans[call.offset // 2] for call in instructions if call.opname in CALLS}):
+        inside = words[bisect_left(words, ((first,),)) : bisect_left(words, ((last,),))]
+        equal_calls[tuple(sorted({word for _, word in inside}))].append((first, last))
+    digests = {
+        span: blake2b(ascii((function.co_name, text, rank, len(equal))).encode(), digest_size=DIGEST_BYTES).digest()
+        for text, equal in equal_calls.items()
+        for rank, span in enumerate(equal)
+    }
+    return {2 * at: digests[span] for at, span in enumerate(spans) if span in digests}, frozenset(digests.values())
 
 
 class RecordedSleeps:
     """The sleeps without a name that have begun in earlier runs."""
 
     def __init__(self, status: Status) -> None:
-        self.last_waits = status.call_records.last_waits  # the status forgets them when one branch advances
         self._by_step: dict[str, list[TimerStarted]] = defaultdict(list)
         self._by_site: dict[tuple[str, SleepSite], deque[TimerStarted]] = {}
         for timer in status.timers.sleeps.values():
             step = timer.name.rsplit("/", 2)[0]  # without the duration and the count
             self._by_step[step].append(timer)
 
-    def candidates(self, step: str, site: SleepSite, status: Status) -> deque[TimerStarted]:
-        """Return those of ``step`` that may have begun at ``site``, in order. The caller removes the used ones."""
+    def candidates(self, step: str, site: SleepSite) -> deque[TimerStarted]:
+        """Return those of ``step`` that have begun at ``site``, in order. The caller removes the used ones."""
         if (step, site) not in self._by_site:
-            timers = self._by_step[step]
-            matching = (timer for timer in timers if timer.place == site.place or site.may_have_moved(timer, status))
-            self._by_site[step, site] = deque(matching)
+            self._by_site[step, site] = deque(filter(site.has_begun, self._by_step[step]))
         return self._by_site[step, site]
 
 
@@ -95,7 +119,6 @@ class OperationNames:
         self.slept = 0  # the number of waits
         self.repeated: set[str] = set()  # sleeps of a failed try, which the next try sleeps again
         self._used_waits: set[str] = set()
-        self._passed_sleeps: set[str] = set()  # recorded ones that only their own line may still take
         self._wait_counts: dict[str, int] = {}  # by prefix
         self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
         self._recorded_sleeps: RecordedSleeps | None = None  # built when it is first needed
@@ -187,17 +210,10 @@ class OperationNames:
         operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers.sleeps and operation not in status.outcomes:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
-            timers = self._unused_sleeps(step, site, status, seen)
-            similar = self._similar_sleep(timers, site, duration_ms, status)
-            has_moved = bool(timers) and site.may_have_moved(timers[0], status)
-            if similar is None:
-                finished = self._finished_sleep(step, site, seen, status, has_moved=has_moved)
-                if finished is not None:
-                    # It is not used up, since this sleep may have been added before it.
-                    return finished
-                if has_moved:
-                    # This may be that sleep, with a duration up to a deadline. The next one must not inherit its end.
-                    self._passed_sleeps.add(timers[0].name)
+            similar = self._similar_sleep(step, site, duration_ms, status)
+            if similar is None and (finished := self._finished_sleep(step, site, seen, status)):
+                # It is not used up, since this sleep may have been added before it.
+                return finished
             operation = similar or operation
         self._open_waits.add(operation)
         self._used_waits.add(operation)
@@ -259,32 +275,18 @@ class OperationNames:
             if not self._is_taken(wait):
                 return wait
 
-    def _unused_sleeps(self, step: str, site: SleepSite, status: Status, seen: int) -> deque[TimerStarted]:
-        """Return the recorded sleeps that may have begun at ``site``, from the first that this run can still use."""
+    def _similar_sleep(self, step: str, site: SleepSite, duration_ms: int, status: Status) -> str | None:
+        """Return the next recorded sleep of ``site`` that this run has not used, if its duration is similar."""
         if self._recorded_sleeps is None:
             self._recorded_sleeps = RecordedSleeps(status)
-        timers = self._recorded_sleeps.candidates(step, site, status)
-        waits = self._recorded_sleeps.last_waits
-        while timers and (self._is_taken(TIMER + timers[0].name) or site.is_past(timers[0], status, seen, waits)):
+        timers = self._recorded_sleeps.candidates(step, site)
+        while timers and self._is_taken(TIMER + timers[0].name):
             timers.popleft()
-        return timers
-
-    def _similar_sleep(
-        self, timers: Iterable[TimerStarted], site: SleepSite, duration_ms: int, status: Status
-    ) -> str | None:
-        """Return the next of ``timers``, if its duration is similar."""
-        for timer in timers:
-            name = TIMER + timer.name
-            if self._is_taken(name) or (timer.name in self._passed_sleeps and timer.place != site.place):
-                continue
-            if timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX:
-                return name
-            # After an edit, an unfinished sleep may be one that an earlier run has abandoned on another line.
-            if name in status.outcomes or not site.may_have_moved(timer, status):
-                break
+        if timers and timers[0].duration_ms / JITTER_MAX <= duration_ms <= timers[0].duration_ms * JITTER_MAX:
+            return TIMER + timers[0].name
         return None
 
-    def _finished_sleep(self, step: str, site: SleepSite, seen: int, status: Status, *, has_moved: bool) -> str | None:
+    def _finished_sleep(self, step: str, site: SleepSite, seen: int, status: Status) -> str | None:
         """Return the next finished sleep that ran alone, if this one may be it with another duration."""
         if self._finished_sleeps is None:
             sleeps = (
@@ -294,9 +296,9 @@ class OperationNames:
         overlapping = status.operations.calls.get(step.removeprefix("in/"), {})
         for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
             is_in_step = name.rsplit("/", 2)[0] == TIMER + step
-            is_at_place = name in status.timers.sleeps and status.timers.sleeps[name].place == site.place
+            is_at_place = name in status.timers.sleeps and site.has_begun(status.timers.sleeps[name])
             is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
-            if is_in_step and is_free and (is_at_place or has_moved or status.call_records.has_deploy):
+            if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
                 return name
         return None
 
@@ -314,7 +316,6 @@ class OperationNames:
         self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
         self._recorded_sleeps = None
         self._finished_sleeps = None
-        self._passed_sleeps.clear()
 
 
 class SignalNames:

@@ -51,11 +51,6 @@ class CallRecords:
         """Whether the owners of the task have had different code."""
         return len(set(self._codes.values())) > 1
 
-    @property
-    def was_reformatted(self) -> bool:
-        """Whether the owners of the task have had the same code in different texts, as after a new comment."""
-        return len(self._codes) > 2 and not self.has_deploy  # one text and its tree are two
-
     def identify(self, text: bytes, tree: bytes = b"") -> bytes:
         """Return the canonical fingerprint (``code``) of all versions with the same ``text`` or ``tree``."""
         return self._codes.get(text) or self._codes.get(tree) or text

@@ -336,7 +336,8 @@ class TimerStarted(TimedEntry, frozen=True, tag="sleep"):
     name: str  # the operation, without the prefix TIMER
     until_ms: int
     duration_ms: int = 0
-    place: str = ""  # where the code calls an unnamed sleep; a replay finds it by this if its duration has jitter
+    place: str = ""  # the line of an unnamed sleep; a replay finds it by this and ``call`` if its duration has jitter
+    call: bytes = b""
 
 
 class TimerFired(TimedEntry, frozen=True, tag="woke"):
@@ -563,6 +564,7 @@ class LeaseEnded(JournalEntry, frozen=True, tag="lease ended"):
     token: int
     is_lost: bool
     writes: tuple[WriteResult, ...] = ()  # of its writes with ``if_held`` outside of steps
+    is_raised: bool = False  # the exit reports a loss, which it did not in 0.8
 
 
 class LockMissed(JournalEntry, frozen=True, tag="lock missed"):

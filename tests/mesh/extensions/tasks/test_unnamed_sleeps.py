@@ -2,6 +2,7 @@
 
 from itertools import count
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
 
 import pytest
@@ -25,7 +26,6 @@ BOTH = "await asyncio.gather(ctx.sleep(8 + jitter()),\n ctx.sleep(14 + jitter())
 RACE = "await asyncio.wait_for(ctx.sleep(7 + jitter()), 60)"
 COMMENT = "# a comment"
 HELPERS = {}
-BEGINS_ANEW = pytest.mark.xfail(strict=True, raises=AssertionError, reason="after a deploy, only the line counts")
 
 
 def duration_of(first: list[str], *later: list[str], restart_s: float = 0.0, in_helper: bool = False) -> float:
@@ -86,11 +86,15 @@ def test_comments_and_restarts_do_not_change_when_a_task_ends(program, restart_s
     ("before", "after", "seconds"),
     [
         pytest.param([SLEEP, FIXED, SLEEP], [FIXED, SLEEP], 32, id="a finished sleep is removed"),
-        pytest.param(
-            [FIXED, LONG], [COMMENT, SLEEP, FIXED, LONG], 52, id="one is added before a finished one", marks=BEGINS_ANEW
-        ),
+        pytest.param([FIXED, LONG], [COMMENT, SLEEP, FIXED, LONG], 52, id="one is added before a finished one"),
         pytest.param([LONG, FIXED, LONG], [FIXED, LONG], 38 + 52, id="a running one is removed"),
-        pytest.param([LONG], [STEP, LONG], 40, id="a step is added before a running one", marks=BEGINS_ANEW),
+        pytest.param([LONG], [STEP, LONG], 40, id="a step is added before a running one"),
+        pytest.param([LONG], [SHORT, LONG], 40, id="a sleep is added before a running one"),
+        pytest.param(
+            [LONG, STEP, LONG], [STEP, STEP, STEP, LONG], 38 + 40, id="the first of two equal ones is removed"
+        ),
+        pytest.param([LONG], ["await ctx.sleep(\n 40\n + jitter()\n)"], 40, id="a running one is reformatted"),
+        pytest.param([LONG], ["await ctx.sleep(45 + jitter())"], 40, id="a running one is edited"),
         pytest.param([SLEEP, LONG], [COMMENT, LONG], 50, id="the one before a running one is removed"),
     ],
 )
@@ -109,7 +113,18 @@ def test_after_a_comment_a_sleep_does_not_inherit_the_end_of_a_wait_for_a_deadli
     assert duration_of(lines, *restarts * [[COMMENT, *lines]], restart_s=7) == pytest.approx(30, abs=1)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="only edits of the task's own module are recorded")
 def test_a_comment_in_another_module_does_not_restart_a_sleep() -> None:
     lines = [SLEEP, "await ctx.sleep(55)"]
     assert duration_of(lines, [COMMENT, *lines], restart_s=15, in_helper=True) == pytest.approx(65, abs=1)
+
+
+@pytest.mark.parametrize("in_helper", [False, True])
+@pytest.mark.parametrize("seed", range(4))
+def test_steps_that_a_deploy_adds_do_not_change_when_a_task_ends(seed: int, in_helper: bool) -> None:
+    rng = Random(seed)
+    seconds = {SLEEP: 10, LONG: 40, FIXED: 12, LOOP: 12, RACE: 7}
+    before = rng.choices(list(seconds), k=4)
+    after = [line for statement in before for line in (*rng.choices([STEP, COMMENT], k=rng.randrange(3)), statement)]
+    total_s = sum(seconds[statement] for statement in before)
+    duration_s = duration_of(before, after, restart_s=rng.randrange(total_s - 3) + 0.5, in_helper=in_helper)
+    assert -0.5 < duration_s - total_s < 3
