@@ -183,6 +183,11 @@ def reason(failed: Exception) -> str:
     return text if remedy in text else f"{text}; {remedy}"
 
 
+def error_name(failed: Exception) -> str:
+    """The name of an error's class, also if the control socket has reported it."""
+    return str(getattr(failed, "kind", type(failed).__name__))
+
+
 def to_content(part: Part) -> Any:
     kind, _, _ = part.media_type.partition("/")
     uri = str(part.metadata.get(URI, "")) or (part.filename and f"attachment:{part.filename}")

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, aclosing, asynccontextmanager, suppress
 from typing import Any, cast
 
-import anyio
 import mcp_types as types
 from mcp import MCPError
 from mcp.server.lowlevel import NotificationOptions, Server
@@ -27,6 +26,7 @@ from gossamer.mesh.extensions.gateway.http.endpoint import Endpoint
 from gossamer.mesh.extensions.gateway.http.request_spans import tool_span
 from gossamer.mesh.extensions.gateway.http.server import beside
 from gossamer.mesh.extensions.http.request_checks import CALLER, App
+from gossamer.mesh.extensions.mcp.cancels import CallTable, OpenCall
 from gossamer.mesh.extensions.mcp.content import (
     HINTS,
     as_progress,
@@ -56,12 +56,13 @@ Opened = Callable[[Any], ToolAccess]  # takes the HTTP request of a call, or Non
 class ToolServer:
     """The MCP server that lists and runs the tools. ``access`` returns a caller's view of the mesh.
 
-    ``calls`` is needed over HTTP. On stdio, the SDK cancels calls itself.
+    ``calls`` is needed over HTTP, where a cancel may arrive at another gateway.
     """
 
     def __init__(self, access: Opened, *, name: str, calls: OpenCalls | None = None) -> None:
         self._access = access
-        self._calls = calls
+        self._http_calls = calls
+        self._stdio_calls = CallTable()
         self._stopping = Stopping()
         self._listeners: set[ListenHandler] = set()
         self.server = Server(
@@ -87,10 +88,9 @@ class ToolServer:
 
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
         progress = Progress(ctx.session)
-        cancellable = self._calls.cancellable(ctx.request.scope, ctx.request_id) if self._calls else nullcontext()
         try:
-            with cancellable as notified, tool_span(params.name, ctx.meta), progress.heartbeat():
-                return await self._run(ctx, params, progress, notified)
+            with self._cancellable(ctx) as call, tool_span(params.name, ctx.meta), progress.heartbeat():
+                return await self._run(ctx, params, progress, call)
         except Stopped as stopped:
             return failure(stopped.of_call)
         except MCPError:
@@ -98,18 +98,21 @@ class ToolServer:
         except Exception as failed:  # noqa: BLE001 - whatever the node or an agent raises is for the model to read
             return failure(reason(failed))
 
-    async def _run(
-        self, ctx: Any, params: types.CallToolRequestParams, progress: Progress, notified: anyio.CancelScope | None
-    ) -> Result:
+    def _cancellable(self, ctx: Any) -> AbstractContextManager[OpenCall]:
+        if self._http_calls is None:
+            return self._stdio_calls.cancellable(str(ctx.request_id))
+        return self._http_calls.cancellable(ctx.request.scope, ctx.request_id)
+
+    async def _run(self, ctx: Any, params: types.CallToolRequestParams, progress: Progress, call: OpenCall) -> Result:
         access = self._access(ctx.request)
         given = params.arguments or {}
         if params.request_state is not None:
-            call = TaskCall(ctx, access, self._stopping, progress)
-            return await call.resume(params.request_state, params.input_responses)
+            resumed = TaskCall(ctx, access, self._stopping, progress)
+            return await resumed.resume(params.request_state, params.input_responses, call)
         offers = await access.offers()
         names = ToolNames(offers)
         if names.is_answer(params.name):
-            return await TaskCall(ctx, access, self._stopping, progress, names.answer).answer(given, notified)
+            return await TaskCall(ctx, access, self._stopping, progress, names.answer).answer(given)
         target = names.find(params.name)
         if target is not None and target.agent:
             access = access.for_agent(target.agent)
@@ -123,7 +126,7 @@ class ToolServer:
         arguments = from_arguments(parsed if offer.is_task else given, offer.arguments, is_imported=offer.is_imported)
         check_size(arguments, "the arguments")
         if offer.is_task:
-            return await TaskCall(ctx, access, self._stopping, progress, names.answer).run(offer, arguments)
+            return await TaskCall(ctx, access, self._stopping, progress, names.answer).run(offer, arguments, call)
         try:
             async with self._stopping.limit():
                 if offer.streams:
@@ -133,7 +136,7 @@ class ToolServer:
         except (BodyInvalid, Refused) as refused:
             if parsed == given or (isinstance(refused, Refused) and refused.kind != "BodyInvalid"):
                 raise
-            return await self._run(ctx, params.model_copy(update={"arguments": parsed}), progress, notified)
+            return await self._run(ctx, params.model_copy(update={"arguments": parsed}), progress, call)
         # Checking a large result against its schema takes seconds.
         return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 
@@ -154,21 +157,30 @@ class ToolServer:
         for each in self._listeners:
             each.close()
 
+    async def wait_closed(self) -> None:
+        """Wait until the cancels that clients have sent are stored."""
+        await self._stopping.finish()
+
     async def run_stdio(self) -> None:
-        """Answer the program that started this one, until it closes standard input."""
+        """Answer the program that started this one, until it closes standard input. Tasks continue."""
         sessions: list[Any] = []  # that of a client before 2026-07-28, which hears of changes without a subscription
 
         async def initialized(ctx: Any, _: Any) -> None:
             sessions[:] = [ctx.session]
+
+        async def cancelled(_: Any, params: types.CancelledNotificationParams) -> None:
+            self._stdio_calls.cancel(str(params.request_id))
 
         async def notify() -> None:
             for each in sessions:
                 await each.send_tool_list_changed()
 
         self.server.add_notification_handler("notifications/initialized", types.NotificationParams, initialized)
+        self.server.add_notification_handler("notifications/cancelled", types.CancelledNotificationParams, cancelled)
         options = self.server.create_initialization_options(NotificationOptions(tools_changed=True))
         async with stdio_server() as (read, write), _watching(self._access(None), notify):
             await self.server.run(read, write, options)
+        await self.wait_closed()
 
 
 async def _collect(progress: Progress, access: ToolAccess, offer: Offer, arguments: Any) -> list[Any]:
@@ -249,7 +261,10 @@ class MCPGateway(Endpoint):
             stateless_http=True, transport_security=GUARDED, max_request_body_size=self._admission.limits.body_bytes_max
         )
         app.add_middleware(Sessions, calls)
-        yield app
+        try:
+            yield app
+        finally:
+            await self._tools.wait_closed()
 
     def _before_close(self) -> None:
         self._tools.close()

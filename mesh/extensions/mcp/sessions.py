@@ -15,10 +15,7 @@ from contextlib import contextmanager, suppress
 from hashlib import sha256
 from typing import Any
 
-import anyio
 import msgspec
-from mcp import MCPError
-from mcp.server.streamable_http import REQUEST_CANCELLED
 from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
 from gossamer.mesh.base.errors import Closed, MeshError, NoHandler
@@ -26,6 +23,7 @@ from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.waits import wait_until
 from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.extensions.http.request_checks import CALLER, App, Receive, Scope, Send
+from gossamer.mesh.extensions.mcp.cancels import CallTable, OpenCall
 from gossamer.mesh.messaging.content.received import Request
 from gossamer.transport.identity import NodeId
 from gossamer.transport.tasks import cancel_and_wait, start_later
@@ -52,7 +50,7 @@ class OpenCalls(Extension):
     """The calls with a session at all MCP gateways of one node."""
 
     def __init__(self) -> None:
-        self._calls: dict[str, list[anyio.CancelScope]] = {}  # bounded by the open requests of the gateways
+        self._calls = CallTable()
         self._added = asyncio.Event()
 
     def open(self, context: Context) -> None:
@@ -61,26 +59,15 @@ class OpenCalls(Extension):
         context.serve(REQUEST, self._on_request)
 
     @contextmanager
-    def cancellable(self, scope: Scope, request_id: int | str) -> Iterator[anyio.CancelScope | None]:
-        """Run the call of an HTTP request. If its client cancels it, raise the error that ends its response.
-
-        Yields the scope that ``notifications/cancelled`` cancels, if the request has a session.
-        """
+    def cancellable(self, scope: Scope, request_id: int | str) -> Iterator[OpenCall]:
+        """Run the call of an HTTP request. No cancel can name one without a session."""
         key = _key_of(scope, request_id)
         if key is None:
-            yield None
+            yield OpenCall()
             return
-        with anyio.CancelScope() as call:
-            self._calls.setdefault(key, []).append(call)
+        with self._calls.cancellable(key) as call:
             self._added.set()
-            try:
-                yield call
-            finally:
-                self._calls[key].remove(call)
-                if not self._calls[key]:
-                    del self._calls[key]
-        if call.cancelled_caught:
-            raise MCPError(REQUEST_CANCELLED, "Request cancelled")
+            yield call
 
     async def cancel(self, scope: Scope, request_id: int | str) -> None:
         """Cancel a call of this HTTP request's caller and session, at whichever gateway it is open."""
@@ -88,7 +75,7 @@ class OpenCalls(Extension):
         if key is None:
             if dict(scope["headers"]).get(VERSION, b"").decode("latin-1") in MODERN_PROTOCOL_VERSIONS:
                 return  # these have no sessions: Go's client closes the connection, and sends the cancel as well
-            log.warning("an MCP cancel without Mcp-Session-Id is ignored: send that header, or close the connection")
+            log.warning("an MCP cancel without Mcp-Session-Id is ignored: send that header")
         elif key in self._calls:
             await self._cancel_here(key)
         else:
@@ -124,9 +111,9 @@ class OpenCalls(Extension):
     async def _cancel_here(self, key: str) -> bool:
         """Return whether this node has the call."""
         await wait_until(lambda: key in self._calls, self._added, ARRIVAL_S)
-        for call in self._calls.get(key, ()):
-            call.cancel()
-        return key in self._calls
+        is_here = key in self._calls
+        self._calls.cancel(key)
+        return is_here
 
 
 class Sessions:

@@ -1,11 +1,9 @@
-"""Tasks as MCP tools: the call returns when the task ends, reports its progress, asks its questions, and cancels it."""
+"""Tasks as MCP tools: the call returns when the task ends, reports its progress, and asks its questions."""
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -20,9 +18,10 @@ from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
 from gossamer.mesh.extensions.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from gossamer.mesh.extensions.gateway.base.schemas import for_clients
-from gossamer.mesh.extensions.gateway.base.stopping import Stopped, Stopping
+from gossamer.mesh.extensions.gateway.base.stopping import Stopping
 from gossamer.mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
 from gossamer.mesh.extensions.http.numbers import with_integers
+from gossamer.mesh.extensions.mcp.cancels import OpenCall
 from gossamer.mesh.extensions.mcp.content import (
     as_progress,
     as_text,
@@ -39,13 +38,7 @@ from gossamer.mesh.extensions.mcp.request_state import Round
 from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
 from gossamer.mesh.messaging.content.part import Part
-from gossamer.transport.tasks import start_later
 
-CANCEL_S = 15.0  # longer than a cancel waits for a majority
-CANCEL_AGAIN_S = 1.0  # between attempts
-CANCEL_MAX_S = 3600.0  # for all attempts; a longer outage has an operator
-CANCELS_MAX = 1000  # cancels that are repeated at a time; further ones are given up after ``CANCEL_S``
-REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
 
@@ -124,19 +117,18 @@ class TaskCall:
     def __post_init__(self) -> None:
         self.progress.total = 1.0
 
-    async def run(self, offer: Offer, arguments: Any) -> Result:
+    async def run(self, offer: Offer, arguments: Any, call: OpenCall) -> Result:
         """Submit a task, and wait for its result or its question."""
         with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
             self._id = await self.access.submit(offer, arguments)
         log.info("the call of %r is the task %s", offer.name, self._id)
-        async with self._cancel_with_call():
-            return await self._wait(offer.result)
+        call.add_task(self.access, self._id, self.stopping)
+        return await self._wait(offer.result)
 
-    async def answer(self, arguments: dict[str, Any], notified: anyio.CancelScope | None = None) -> Result:
+    async def answer(self, arguments: dict[str, Any]) -> Result:
         """Answer a question of a task, and wait for its result or its next question.
 
-        ``notified`` is cancelled by a notification over HTTP. That only ends the wait, since clients send one at their
-        timeout. Other cancels end the task.
+        A cancel ends only that wait: this call has not started the task, and clients send one at their timeout.
         """
         given = msgspec.convert(arguments, Answer)
         if not given.wait and "answer" not in arguments:
@@ -144,10 +136,6 @@ class TaskCall:
         check_size(given.answer, "the answer")
         self._id = given.task
         self._after = given.after or 0
-        async with self._cancel_with_call(unless=notified):
-            return await self._answer(given)
-
-    async def _answer(self, given: Answer) -> Result:
         result, questions = await self._look_up()
         if not given.wait:
             question = given.question
@@ -180,15 +168,12 @@ class TaskCall:
                     return event.seq
         return 0
 
-    async def resume(self, state: str, responses: Any) -> Result:
+    async def resume(self, state: str, responses: Any, call: OpenCall) -> Result:
         """Continue a call that the client has repeated with a filled form."""
         last = Round.decode(state)
         self._id = last.task
         self._rounds = last.number
-        async with self._cancel_with_call():
-            return await self._resume(last, responses)
-
-    async def _resume(self, last: Round, responses: Any) -> Result:
+        call.add_task(self.access, self._id, self.stopping)  # ``access`` refuses to cancel that of another caller
         try:
             self.tool = ToolNames(await self.access.offers()).answer
             result, questions = await self._look_up()
@@ -272,27 +257,6 @@ class TaskCall:
         if text or progress > self.progress.value:
             await self.progress.report(progress, text)
 
-    @asynccontextmanager
-    async def _cancel_with_call(self, unless: anyio.CancelScope | None = None) -> AsyncIterator[None]:
-        """Cancel the task if the client cancels the block. ``access`` refuses that for the task of another caller."""
-        try:
-            yield
-        except asyncio.CancelledError:
-            keeps_task = unless is not None and unless.cancel_called
-            if not keeps_task and not self.stopping.has_begun:
-                await self._cancel()
-            raise
-
-    async def _cancel(self) -> None:
-        """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""
-        self.progress.stop_heartbeat()  # the client has forgotten its token
-        background = self.stopping.background
-        limit_s = CANCEL_MAX_S if len(background) < CANCELS_MAX else CANCEL_S
-        background.add(work := start_later(_cancel(self.access, self._id, self.stopping, limit_s), "cancel a task"))
-        work.add_done_callback(background.discard)
-        with anyio.move_on_after(CANCEL_S, shield=True):  # the SDK cancels whatever is awaited from now on
-            await asyncio.wait([work])
-
     def _interrupted(self, why: str) -> types.CallToolResult:
         how = json.dumps({"task": self._id, "answer": None, "wait": True})
         return failure(
@@ -357,28 +321,6 @@ class TaskCall:
             texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
         content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
         return types.CallToolResult(content=content, is_error=bool(trouble))
-
-
-async def _cancel(access: ToolAccess, id: str, stopping: Stopping, limit_s: float) -> None:
-    """Repeat the cancel of a task until it is stored or refused, since the client cannot. Logs it if that fails."""
-    trouble = "no answer"
-    try:
-        with suppress(TimeoutError, Stopped):
-            async with stopping.limit(CANCEL_S), asyncio.timeout(limit_s):
-                while True:
-                    try:
-                        await access.cancel(id)
-                    except Exception as failed:  # noqa: BLE001 - the client no longer listens
-                        trouble = reason(failed)
-                        if stopping.has_begun or getattr(failed, "kind", type(failed).__name__) in REFUSALS:
-                            return
-                    else:
-                        trouble = ""
-                        return
-                    await asyncio.sleep(CANCEL_AGAIN_S)
-    finally:
-        if trouble:
-            log.warning("a client canceled its call, and the task %s could not be canceled: %s", id, trouble)
 
 
 def _emitted(event: Event) -> Any:

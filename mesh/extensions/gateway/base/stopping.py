@@ -40,6 +40,12 @@ class Stopping:
             for timeout, grace_s in self._open.items():
                 timeout.reschedule(self._since + grace_s)
 
+    async def finish(self) -> None:
+        """Wait for the ``background`` work, which the stop limits."""
+        self.begin()
+        if self.background:
+            await asyncio.wait(self.background)
+
     @asynccontextmanager
     async def limit(self, grace_s: float | None = None) -> AsyncIterator[None]:
         """Cancel the block ``grace_s`` after the stop has begun, by default ``OPEN_S``, and raise ``Stopped``."""

@@ -28,6 +28,7 @@ from gossamer.mesh.extensions.a2a.task_view import apply_event
 from gossamer.mesh.extensions.a2a.tasks import Tasks
 from gossamer.mesh.extensions.gateway.base.stopping import Stopping
 from gossamer.mesh.extensions.http.callers import Caller
+from gossamer.mesh.extensions.mcp.cancels import OpenCall
 from gossamer.mesh.extensions.mcp.progress import Progress
 from gossamer.mesh.extensions.mcp.task_tools import TaskCall
 from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess
@@ -158,7 +159,7 @@ async def ended_with(**event: Any) -> Any:
 
     access = SimpleNamespace(events=events, submit=AsyncMock(return_value="id"))
     return await TaskCall(AsyncMock(), access, Stopping(), Progress(AsyncMock())).run(
-        SimpleNamespace(name="sign", result={}), {}
+        SimpleNamespace(name="sign", result={}), {}, OpenCall()
     )
 
 
@@ -182,16 +183,15 @@ def test_a_cancelled_call_cancels_its_task_when_the_keepers_are_back(world: Worl
     here, one, other = start(world, 3, define, workers=["n1"])
     task, stopping = submit(world, here, "buy"), Stopping()
 
-    async def begin() -> list[asyncio.Task[Any]]:
-        call = TaskCall(AsyncMock(), NodeToolAccess(here.node), stopping, Progress(AsyncMock()))
-        return [asyncio.create_task(call.answer({"task": task.id, "wait": True}))]
+    async def cancel() -> None:
+        call = OpenCall()
+        call.add_task(NodeToolAccess(here.node), task.id, stopping)
+        call.cancel()
 
-    [calling] = world.run_in(here, begin())
     world.run_for(1.0)
     with one.pause(), other.pause():
         world.run_for(1.0)
-        calling.cancel()
+        world.run_in(here, cancel())
         world.run_for(outage_s)
-        assert calling.done()
     world.run_for(30.0)
     assert world.run(task.refresh()).state == "canceled" and not stopping.background

@@ -1,10 +1,13 @@
-"""A cancel over HTTP reaches the call of its own caller and session, through any gateway, and no other call."""
+"""A cancel reaches the call of its own caller and session, through any gateway. Nothing else cancels a task."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, aclosing
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
 from typing import Any
 
 import pytest
@@ -12,8 +15,9 @@ import pytest
 pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
 import httpx2
+import mcp_types as types
 from mcp import Client
-from mcp_types.version import HANDSHAKE_PROTOCOL_VERSIONS
+from mcp_types.version import HANDSHAKE_PROTOCOL_VERSIONS, MODERN_PROTOCOL_VERSIONS
 
 from gossamer import Agent, Node, TaskContext
 from gossamer.mesh.base.waits import wait_until
@@ -24,7 +28,7 @@ from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.extensions.gateway.agents import two_nodes
-from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, shop
+from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, reachable
 
 TOKENS = {"a" * 20: Caller("ada"), "b" * 20: Caller("bob"), "c" * 20: Caller("ada", "other")}
 ADA, BOB, OTHER_ADA = ({"authorization": f"Bearer {token}"} for token in TOKENS)
@@ -53,6 +57,11 @@ class Site:
 
         @agent.task("task")
         async def task(ctx: TaskContext) -> str:
+            return await ctx.step("work", self._work)
+
+        @agent.task("approved_task")
+        async def approved_task(ctx: TaskContext) -> str:
+            await ctx.ask("Sure?", returns=bool)
             return await ctx.step("work", self._work)
 
     async def _work(self) -> str:
@@ -148,18 +157,120 @@ async def test_a_cancel_that_cannot_be_passed_on_is_logged(site: Site, caplog: p
     assert "its call may continue" in caplog.text
 
 
-async def test_a_disconnect_while_an_answer_is_stored_cancels_the_task(monkeypatch) -> None:
-    is_storing = asyncio.Event()
+@pytest.fixture
+def waits(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The ids of the tasks that calls are waiting for now."""
+    waiting = list[str]()
+    events = NodeToolAccess.events
 
-    async def answer(*_: Any) -> None:
-        is_storing.set()
-        await asyncio.Event().wait()
+    async def watched(access: NodeToolAccess, id: str) -> AsyncIterator[Any]:
+        waiting.append(id)
+        try:
+            async with aclosing(events(access, id)) as found:
+                async for event in found:
+                    yield event
+        finally:
+            waiting.remove(id)
 
-    monkeypatch.setattr(NodeToolAccess, "answer", answer)
-    async with two_nodes(shop()) as (node, _), MCPGateway(node) as gateway, Client(gateway.url) as client:
-        asked = next_call(await client.call_tool("quiz", {"count": 1}))
-        calling = asyncio.create_task(client.call_tool("answer_task", asked | {"answer": 1}))
-        await is_storing.wait()
-        calling.cancel()
-        async with asyncio.timeout(NEVER_S):
-            assert [event.state async for event in node.task(asked["task"]).events()][-1] == "canceled"
+    monkeypatch.setattr(NodeToolAccess, "events", watched)
+    return waiting
+
+
+async def last_state(node: Node, id: str) -> str:
+    async with asyncio.timeout(NEVER_S):
+        return [event.state async for event in node.task(id).events()][-1]
+
+
+async def disconnect(site: Site, waits: list[str], calling: asyncio.Task[Any]) -> str:
+    """End a call while its task works. Returns the task's id once the gateway has noticed."""
+    await eventually(lambda: site.running == 1 and bool(waits))
+    (id,) = waits
+    calling.cancel()
+    await eventually(lambda: not waits)
+    return id
+
+
+async def test_a_disconnection_ends_only_the_wait_for_a_task(site: Site, waits: list[str]) -> None:
+    for headers in [ADA, *[await site.session(version) for version in HANDSHAKE_PROTOCOL_VERSIONS]]:
+        site.may_finish.clear()
+        id = await disconnect(site, waits, site.call(headers, "task"))
+        site.may_finish.set()
+        assert await last_state(site.nodes[0], id) == "completed"
+
+
+async def test_a_disconnection_in_the_protocol_without_sessions_ends_only_the_wait(site: Site, waits) -> None:
+    async with MCPGateway(site.nodes[0]) as gateway, Client(gateway.url) as client:
+        assert client.protocol_version in MODERN_PROTOCOL_VERSIONS
+        id = await disconnect(site, waits, asyncio.create_task(client.call_tool("task")))
+    site.may_finish.set()
+    assert await last_state(site.nodes[0], id) == "completed"
+
+
+@at_either_gateway
+async def test_a_cancel_after_a_disconnection_ends_the_task(site: Site, waits: list[str], at: int) -> None:
+    session = await site.session()
+    id = await disconnect(site, waits, site.call(session, "task"))
+    await site.cancel(session, at)
+    assert await last_state(site.nodes[0], id) == "canceled"
+
+
+async def test_a_cancel_during_the_submission_ends_the_task(site: Site, monkeypatch) -> None:
+    ids, may_return = list[str](), asyncio.Event()
+    submit = NodeToolAccess.submit
+
+    async def slow_submit(*arguments: Any) -> str:
+        ids.append(await submit(*arguments))
+        await may_return.wait()
+        return ids[0]
+
+    monkeypatch.setattr(NodeToolAccess, "submit", slow_submit)
+    session = await site.session()
+    calling = site.call(session, "task")
+    await eventually(lambda: bool(ids))
+    await site.cancel(session, 0)
+    may_return.set()
+    assert CANCELLED in (await calling).text
+    assert await last_state(site.nodes[0], ids[0]) == "canceled"
+
+
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+async def test_the_end_of_answer_task_ends_only_its_wait(site: Site, waits: list[str], mode: str) -> None:
+    async with MCPGateway(site.nodes[0]) as gateway, Client(gateway.url, mode=mode) as client:
+        asked = next_call(await client.call_tool("approved_task"))
+        await disconnect(site, waits, asyncio.create_task(client.call_tool("answer_task", asked | {"answer": True})))
+    site.may_finish.set()
+    assert await last_state(site.nodes[0], asked["task"]) == "completed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["2025-11-25", "2026-07-28"])
+@pytest.mark.parametrize(("cancels", "state"), [(False, "completed"), (True, "canceled")])
+async def test_an_editor_that_exits_cancels_a_task_only_by_saying_so(
+    site: Site, tmp_path: Path, version: str, cancels: bool, state: str
+) -> None:
+    async with reachable(site.nodes[0], tmp_path) as command:
+        process = await asyncio.create_subprocess_exec(
+            command.command, *command.args, env=command.env, stdin=PIPE, stdout=DEVNULL, stderr=PIPE
+        )
+
+        def send(method: str, params: dict[str, Any], **fields: Any) -> None:
+            message = {"jsonrpc": "2.0", "method": method, "params": params, **fields}
+            process.stdin.write(json.dumps(message).encode() + b"\n")
+
+        if version in MODERN_PROTOCOL_VERSIONS:
+            meta = {types.PROTOCOL_VERSION_META_KEY: version, types.CLIENT_CAPABILITIES_META_KEY: {}}
+        else:
+            meta = {}
+            hello = {"protocolVersion": version, "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
+            send("initialize", hello, id=0)
+            send("notifications/initialized", {})
+        send("tools/call", {"name": "task", "_meta": meta}, id=1)
+        id = (await process.stderr.readline()).split()[-1].decode()
+        await eventually(lambda: site.running == 1)
+        if cancels:
+            send("notifications/cancelled", {"requestId": 1})
+        process.stdin.close()
+        await process.communicate()
+    if not cancels:
+        site.may_finish.set()
+    assert await last_state(site.nodes[0], id) == state

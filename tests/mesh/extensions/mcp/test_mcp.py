@@ -90,20 +90,14 @@ async def test_a_call_that_is_called_off_ends_at_the_agent(nodes: Any) -> None:
         await eventually(lambda: log == ["asleep", "awake"])
 
 
-async def test_a_task_reports_progress_asks_and_is_called_off() -> None:
-    agent, log = Agent("planner"), []
+async def test_a_task_reports_progress_and_asks() -> None:
+    agent = Agent("planner")
 
     @agent.task("plan")
     async def plan(text: str, ctx: TaskContext) -> str:
         """Plan a day."""
         ctx.progress(0.5, "thinking")
         when = await ctx.ask("When?")
-        if when == "never":
-            log.append("waits")
-            try:
-                await asyncio.Event().wait()
-            finally:
-                log.append("ended")
         return f"{text} at {when}"
 
     seen = []
@@ -125,12 +119,6 @@ async def test_a_task_reports_progress_asks_and_is_called_off() -> None:
         assert answer.content[0].text == "tea at noon"
         again = await client.call_tool("answer_task", {**told, "answer": "two"})
         assert again.is_error
-
-        told = await begin()
-        calling = asyncio.create_task(client.call_tool("answer_task", {**told, "answer": "never"}))
-        await eventually(lambda: log == ["waits"], 10)
-        calling.cancel()
-        await eventually(lambda: log == ["waits", "ended"], 10)
 
 
 async def test_clients_hear_of_new_tools_in_their_namespace(nodes: Any) -> None:

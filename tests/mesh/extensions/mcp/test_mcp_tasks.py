@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from enum import Enum
+from pathlib import Path
 from typing import Any, Literal
 
 import pytest
@@ -107,6 +108,18 @@ async def check_late_answers(client: Client, user: User, node: Node) -> None:
         assert text(await client.call_tool("answer_task", {**fresh, "answer": 2})) == "3"
 
 
+@asynccontextmanager
+async def reachable(node: Node, data: Path) -> AsyncIterator[StdioServerParameters]:
+    """Give the node a control socket. Yields the command `gossamer mcp` for it."""
+    server = ControlServer(node, data, leave=lambda: None, version="0")
+    await server.start()
+    try:
+        arguments = ["-m", "gossamer", "mcp", "--data", str(data)]
+        yield StdioServerParameters(command=sys.executable, args=arguments, env=environment())
+    finally:
+        await server.stop()
+
+
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
     async with Node("host", mesh="gateway-tests", listen=ANY, discovery=False) as node:
@@ -192,15 +205,6 @@ async def test_a_form_counts_at_any_gateway_but_only_with_its_unchanged_state() 
 
 @pytest.mark.slow
 async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_path: Any) -> None:
-    @asynccontextmanager
-    async def reachable(node: Node) -> AsyncIterator[None]:
-        server = ControlServer(node, tmp_path, leave=lambda: None, version="0")
-        await server.start()
-        try:
-            yield
-        finally:
-            await server.stop()
-
     slow, began, may_end, changes = Agent("slow"), asyncio.Event(), asyncio.Event(), list[Any]()
 
     @slow.task("work")
@@ -217,10 +221,8 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
 
     node.add(slow)
     user, errors = User(), tmp_path / "errors"
-    arguments = ["-m", "gossamer", "mcp", "--data", str(tmp_path)]
-    command = StdioServerParameters(command=sys.executable, args=arguments, env=environment())
     async with AsyncExitStack() as opened:
-        async with reachable(node):
+        async with reachable(node, tmp_path) as command:
             transport = stdio_client(command, errlog=opened.enter_context(errors.open("w")))
             client = await opened.enter_async_context(
                 Client(transport, mode="legacy", elicitation_callback=user.fill, message_handler=on_message)
@@ -244,7 +246,7 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
         with pytest.raises(MCPError, match=r"no node.*gossamer up"):
             await client.list_tools()
         may_end.set()
-        async with reachable(node):
+        async with reachable(node, tmp_path):
             assert text(await client.call_tool("answer_task", next_call(interrupted))) == "done"
 
 
