@@ -1,7 +1,8 @@
 """The Model Context Protocol, with the official ``mcp`` package (the extra ``gossamer[mcp]``).
 
-``server`` offers the capabilities of the mesh as tools, and ``task_tools`` does so for tasks. ``client`` offers the
-tools of a server as capabilities. ``content`` converts the results in both directions.
+``server`` offers the capabilities of the mesh as tools, and ``task_tools`` does so for tasks. ``tasks_extension``
+lets clients poll these. ``client`` offers the tools of a server as capabilities. ``content`` converts the results in
+both directions.
 """
 
 from gossamer.mesh.base.manifest import CommandEntry, Manifest

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from gossamer.crdt.typed.schema_reader import Schema, is_untyped, options_of
+from gossamer.mesh.extensions.gateway.base.schemas import for_clients
+from gossamer.mesh.extensions.gateway.base.values import parts_in
+from gossamer.mesh.extensions.mcp.content import as_progress, as_text
+from gossamer.mesh.extensions.mcp.tool_access import Question
 
 FIELD = "answer"
 _KEYWORDS = {
@@ -20,15 +26,28 @@ _FORMATS = ("date", "date-time", "email", "uri")
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """An MCP form. ``is_wrapped``: the answer is the only field. ``nullable``: fields that are None if left empty."""
+    """An MCP form. ``is_wrapped``: the answer is the only field. ``nullable``: fields that are None if left empty.
+
+    ``is_json``: that only field is a text with the answer in JSON.
+    """
 
     schema: dict[str, Any]
     is_wrapped: bool
     nullable: tuple[str, ...]
+    is_json: bool = False
 
     def answer(self, content: Mapping[str, Any] | None) -> Any:
+        """Convert what the user has filled in. Raises ``ValueError``."""
         filled = dict.fromkeys(self.nullable) | dict(content or {})
-        return filled.get(FIELD) if self.is_wrapped else filled
+        if not self.is_wrapped:
+            return filled
+        if unknown := filled.keys() - {FIELD}:
+            raise ValueError(f"the form has no field {min(unknown)!r:.80}; its only field is {FIELD!r}")
+        value = filled.get(FIELD)
+        if self.is_json and isinstance(value, str):
+            with suppress(ValueError):  # any other text is checked as a text
+                return json.loads(value)
+        return value
 
     def fits(self, protocol_version: str) -> bool:
         """Whether a client of this protocol knows all its kinds of fields."""
@@ -48,6 +67,20 @@ def form_for(returns: Schema | None) -> Form | None:
     nullable = tuple(name for name in needed if any(map(_is_null, options_of(wanted[name], root))))
     required = [name for name in needed if name not in nullable]
     return Form({"type": "object", "properties": fields, "required": required}, is_wrapped, nullable)
+
+
+def json_form(returns: Schema | None) -> Form:
+    """The form for an answer that has no other, where a form is the only way to ask."""
+    description = f"The answer in JSON, with this schema: {as_text(for_clients(returns or {}))}"
+    fields = {FIELD: {"type": "string", "description": description}}
+    return Form({"type": "object", "properties": fields, "required": [FIELD]}, True, (), is_json=True)
+
+
+def message_of(question: Question) -> str:
+    """The text above a form. It can only name the files of a question."""
+    refusal = question.refusal and f"The last answer was refused: {question.refusal}"
+    show = as_progress if parts_in(question.data) else as_text
+    return "\n\n".join(filter(None, [question.text, "" if question.is_bare else show(question.data), refusal]))
 
 
 def _field(schema: Schema, root: Schema) -> dict[str, Any] | None:

@@ -42,6 +42,7 @@ from gossamer.mesh.extensions.mcp.names import Target, ToolNames
 from gossamer.mesh.extensions.mcp.progress import Progress
 from gossamer.mesh.extensions.mcp.sessions import OpenCalls, Sessions
 from gossamer.mesh.extensions.mcp.task_tools import Result, TaskCall, answer_tool
+from gossamer.mesh.extensions.mcp.tasks_extension import TaskMethods, require_extension
 from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess, ToolAccess
 
 GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has checked the host
@@ -69,6 +70,7 @@ class ToolServer:
             name, version=own_version(), instructions=INSTRUCTIONS, on_list_tools=self._list, on_call_tool=self._call,
             on_subscriptions_listen=self._listen, get_tool_input_schema=_no_headers,
         )  # fmt: skip
+        TaskMethods(access, self._stopping).add_to(self.server)
 
     async def _list(self, ctx: Any, params: types.PaginatedRequestParams | None) -> types.ListToolsResult:
         if params is not None and params.cursor:
@@ -142,6 +144,8 @@ class ToolServer:
 
     async def _listen(self, ctx: Any, params: Any) -> Any:
         """Notify a client of the tool changes in its own namespace."""
+        if "taskIds" in ctx.params.get("notifications", ()):
+            require_extension(ctx)  # the acknowledgement names no task, so the client polls
         bus = InMemorySubscriptionBus()
         listener = ListenHandler(bus)
         async with _watching(self._access(ctx.request), lambda: bus.publish(ToolsListChanged())):

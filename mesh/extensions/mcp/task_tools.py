@@ -1,10 +1,13 @@
-"""Tasks as MCP tools: the call returns when the task ends, reports its progress, and asks its questions."""
+"""Tasks as MCP tools: the call returns when the task ends, reports its progress, and asks its questions.
+
+A client with the tasks extension gets the task's id at once instead.
+"""
 
 from __future__ import annotations
 
 import json
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 import anyio
@@ -15,11 +18,10 @@ from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
 from gossamer.crdt.typed.schema_reader import Schema
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
-from gossamer.mesh.extensions.gateway.base.mesh_access import Event, Offer, is_answer, value_of
+from gossamer.mesh.extensions.gateway.base.mesh_access import Event, Offer
 from gossamer.mesh.extensions.gateway.base.schemas import for_clients
 from gossamer.mesh.extensions.gateway.base.stopping import Stopping
-from gossamer.mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
+from gossamer.mesh.extensions.gateway.base.values import check_size, parts_in
 from gossamer.mesh.extensions.http.numbers import with_integers
 from gossamer.mesh.extensions.mcp.cancels import OpenCall
 from gossamer.mesh.extensions.mcp.content import (
@@ -28,21 +30,21 @@ from gossamer.mesh.extensions.mcp.content import (
     failure,
     reason,
     to_content,
-    to_contents,
-    to_task_result,
 )
-from gossamer.mesh.extensions.mcp.forms import FIELD, Form, form_for
+from gossamer.mesh.extensions.mcp.forms import FIELD, Form, form_for, message_of
 from gossamer.mesh.extensions.mcp.names import ANSWER, ToolNames
 from gossamer.mesh.extensions.mcp.progress import Progress
 from gossamer.mesh.extensions.mcp.request_state import Round
-from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
+from gossamer.mesh.extensions.mcp.task_results import ENDED, EmittedFiles, emitted_by, result_of
+from gossamer.mesh.extensions.mcp.tasks_extension import created, has_extension
+from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess, result_schema
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
-from gossamer.mesh.messaging.content.part import Part
 
-ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
+KEY = "gossamer.key"  # in the ``_meta`` of a call: repeating the call with this key starts no second task
+KEY_CHARS_MAX = 256
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
 
-Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
+Result: TypeAlias = types.CallToolResult | types.InputRequiredResult | dict[str, Any]  # the last is a task's id
 
 log = escaping_logger("gossamer.gateway")
 
@@ -73,34 +75,6 @@ def answer_tool(name: str) -> types.Tool:
 
 
 @dataclass(slots=True)
-class _Files:
-    """The files that a task has emitted, up to ``VALUE_BYTES_MAX`` in all. The others are only counted."""
-
-    kept: list[tuple[Part, tuple[str, int] | None]] = field(default_factory=list)  # each with its step's try
-    size: int = 0
-    omitted: int = 0
-
-    def add(self, event: Event, emitted: Any) -> None:
-        if voided := event.voided:
-            self.size -= sum(len(msgspec.msgpack.encode(part)) for part, step_try in self.kept if step_try in voided)
-            self.kept = [(part, step_try) for part, step_try in self.kept if step_try not in voided]
-        for part in filter(is_file, parts_in(emitted)):
-            self.size += len(msgspec.msgpack.encode(part))
-            if self.size <= VALUE_BYTES_MAX:
-                self.kept.append((part, event.step_try))
-            else:
-                self.omitted += 1
-
-    def content(self, task: str) -> list[Any]:
-        note = (
-            f"The emitted files are above the limit of {VALUE_BYTES_MAX >> 20} MiB, so {self.omitted} of them are "
-            f"missing. `gossamer task watch {task}` shows them"
-        )
-        parts = [part for part, _ in self.kept]
-        return to_contents([*parts, Part(text=note)] if self.omitted else parts or None)
-
-
-@dataclass(slots=True)
 class TaskCall:
     """One call of a client that leads to a task. ``tool`` is the name of the tool that answers tasks, once known."""
 
@@ -119,8 +93,11 @@ class TaskCall:
 
     async def run(self, offer: Offer, arguments: Any, call: OpenCall) -> Result:
         """Submit a task, and wait for its result or its question."""
+        key = (self.ctx.meta or {}).get(KEY)
+        if key is not None and not (isinstance(key, str) and 0 < len(key) <= KEY_CHARS_MAX):
+            return failure(f"`{KEY}` must be a string of 1 to {KEY_CHARS_MAX} characters, got {key!r:.80}")
         with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
-            self._id = await self.access.submit(offer, arguments)
+            self._id = await self.access.submit(offer, arguments, key)
         log.info("the call of %r is the task %s", offer.name, self._id)
         call.add_task(self.access, self._id, self.stopping)
         return await self._wait(offer.result)
@@ -193,8 +170,7 @@ class TaskCall:
     async def _look_up(self) -> tuple[Schema, list[Question]]:
         """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
         info = await self._info()
-        offer = (await self.access.for_agent(info.agent).offers()).get(info.name)
-        return offer.result if offer and offer.is_task else {}, info.questions
+        return await result_schema(self.access, info), info.questions
 
     async def _info(self) -> TaskInfo:
         info = await self.access.info(self._id)
@@ -206,6 +182,8 @@ class TaskCall:
     async def _wait(self, result: Schema) -> Result:
         try:
             async with self.stopping.limit(0):  # the task continues: no client has asked to cancel it
+                if has_extension(self.ctx):
+                    return created(self._id, await self._info())
                 while isinstance(found := await self._follow(result), list):
                     await self._show(found[0].name)
                     if (asked := await self._ask(found)) is not None:
@@ -219,15 +197,15 @@ class TaskCall:
         if self._after and (questions := (await self._info()).questions):
             return questions
         last: Event | None = None
-        files = _Files()
+        files = EmittedFiles()
         # All events are read, for the files of earlier calls.
         async with aclosing(self.access.events(self._id)) as events:
             async for event in events:
                 if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
-                    files = _Files()
+                    files = EmittedFiles()
                     self._after = 0
                 last = event
-                files.add(last, emitted := _emitted(last))
+                files.add(last)
                 if last.seq <= self._after:
                     continue
                 # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
@@ -237,21 +215,14 @@ class TaskCall:
                         self._after = last.seq
                         return questions
                 elif last.state not in ENDED:
+                    emitted = emitted_by(last)
                     await self._report(last.progress, last.text if emitted is None else as_progress(emitted))
         if last is None or last.state not in ENDED:
             self._after = 0
             return self._interrupted("the events of the task ended before its result")
         if getattr(last, "provisional", False):  # only the control socket sends such an end
             return self._interrupted("the task has no result yet, since most of its keepers do not answer")
-        if last.state != "completed":
-            verb = "failed" if last.state == "failed" else f"was {last.state}"
-            ended = failure(f"the task {verb}: {last.text} (its id is {self._id})")
-        elif refusal := result_refusal(last.value, self._id):
-            ended = failure(refusal)
-        else:
-            ended = to_task_result(value_of(last, result), result)
-        ended.content += files.content(self._id)
-        return ended
+        return result_of(self._id, last, result, files)
 
     async def _report(self, progress: float, text: str) -> None:
         if text or progress > self.progress.value:
@@ -275,7 +246,7 @@ class TaskCall:
             return self._through_model(questions)
         if not _has_forms(session.client_capabilities) or parts_in(question.data):
             return self._through_model(questions)
-        message = question.text if _is_bare(question) else f"{question.text}\n\n{as_text(question.data)}"
+        message = message_of(question)
         if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
             params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
             state = Round(self._id, question.name, self._after, self._rounds + 1).encode(self._form_key)
@@ -307,7 +278,7 @@ class TaskCall:
         """A result that has the model ask the user. Its first text ends with the arguments of the next call."""
         first, *others = questions
         files = parts_in(first.data)
-        data = "" if _is_bare(first) or files else f" {as_text(first.data, quote=True)}"
+        data = "" if first.is_bare or files else f" {as_text(first.data, quote=True)}"
         names = ", ".join(repr(each.name) for each in others)
         lines = [
             f"{trouble}." if trouble else "",
@@ -321,17 +292,6 @@ class TaskCall:
             texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
         content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
         return types.CallToolResult(content=content, is_error=bool(trouble))
-
-
-def _emitted(event: Event) -> Any:
-    """What a task has emitted with this event, or None. The events of an ``AgentExecutor`` are only for A2A."""
-    is_other = event.question is not None or event.state in ENDED or is_answer(event)
-    return None if is_other else value_of(event)
-
-
-def _is_bare(question: Question) -> bool:
-    """Whether it has only its text. The data of an ``AgentExecutor``'s question is for A2A."""
-    return question.data is None or is_raw(question.data)
 
 
 def _has_forms(client: types.ClientCapabilities | None) -> bool:

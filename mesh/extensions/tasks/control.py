@@ -166,12 +166,15 @@ class TaskShow(ControlQuery, frozen=True, tag="task-show"):
 
     id: TaskId
     history: bool = False
+    unanswered: bool = False  # adds ``unanswered_questions`` instead
 
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "read")
 
     async def answer(self, node: CoreNode) -> Any:
         task = await find_task(TasksExtension.of(node).engine, self.id)
+        if self.unanswered:
+            return {**task_fields(node, task), "unanswered": unanswered_questions(task.known)}
         if not self.history:
             return task_fields(node, task)
         running = await _running_steps(node, task)
@@ -572,6 +575,17 @@ def _question_fields(asked: Asked) -> dict[str, Any]:
         "schema": asked.returns,
         "is_parts": asked.is_parts,
     }
+
+
+def unanswered_questions(status: Status) -> list[dict[str, Any]]:
+    """Return the questions that take an answer, also while the task moves to another node, with their refusals."""
+    records = status.question_records
+    own = [asked for name, asked in records.own.items() if status.answer_refusal(name) is None]
+    return [
+        _question_fields(asked)
+        | {"refusals": records.refused_answers.get(asked.name, 0), "refusal": records.refusals.get(asked.name, "")}
+        for asked in (*own, *(question.asked for question in records.of_children.open.values()))
+    ]
 
 
 def _result_schemas(status: Status, steps: list[str]) -> dict[str, Any]:

@@ -15,9 +15,7 @@ from gossamer.mesh.control.async_client import AsyncClient
 from gossamer.mesh.extensions.agents.records import Capability
 from gossamer.mesh.extensions.agents.results import Marked
 from gossamer.mesh.extensions.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
-from gossamer.mesh.extensions.gateway.base.values import with_parts
 from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo
-from gossamer.mesh.extensions.tasks.cli.task_details import open_questions
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
 from gossamer.transport.bounded_dict import BoundedDict
 
@@ -60,8 +58,8 @@ class ControlAccess:
             async for item in items:
                 yield Marked(*item)
 
-    async def submit(self, offer: Offer, arguments: Any) -> str:
-        return str((await self._ask("task-submit", name=offer.name, **self._fields(offer, arguments)))["id"])
+    async def submit(self, offer: Offer, arguments: Any, key: str | None = None) -> str:
+        return str((await self._ask("task-submit", name=offer.name, key=key, **self._fields(offer, arguments)))["id"])
 
     def _fields(self, offer: Offer, arguments: Any) -> dict[str, Any]:
         where = {"namespace": self._namespace, "agent": self._agent or None}
@@ -73,10 +71,19 @@ class ControlAccess:
                 yield SimpleNamespace(**event)
 
     async def info(self, id: str) -> TaskInfo:
-        task = await self._ask("task-show", id=id)
+        task = await self._ask("task-show", id=id, unanswered=True)
         if task["namespace"] != self._namespace:
             raise UnknownTask(id)
-        return TaskInfo(task["name"], task.get("agent") or "", [*map(_question, open_questions(task))])
+        return TaskInfo(
+            name=task["name"],
+            agent=task["agent"] or "",
+            state="running" if task["provisional"] else task["state"],
+            text=task["text"],
+            submitted_ms=task["submitted_ms"],
+            updated_ms=task["ended_ms"] or task["began_ms"] or task["submitted_ms"],
+            unanswered=[*map(Question.read, task["unanswered"])],
+            asking=[question["name"] for question in task["questions"]],
+        )
 
     async def note_shown(self, id: str, question: str) -> None:
         self._shown[id] = question
@@ -96,11 +103,6 @@ class ControlAccess:
 
     def changes(self) -> AsyncIterator[Any]:
         return self._stream("watch-agents")
-
-
-def _question(fields: dict[str, Any]) -> Question:
-    data = with_parts(fields["data"], fields.get("is_parts"))
-    return Question(fields["name"], fields.get("text", fields["name"]), data, fields.get("schema"))
 
 
 def _described(agents: list[dict[str, Any]], what: str) -> Iterator[Described]:

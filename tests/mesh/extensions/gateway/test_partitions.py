@@ -158,7 +158,7 @@ async def ended_with(**event: Any) -> Any:
         yield SimpleNamespace(seq=1, text="why", value="result", **fields, **event)
 
     access = SimpleNamespace(events=events, submit=AsyncMock(return_value="id"))
-    return await TaskCall(AsyncMock(), access, Stopping(), Progress(AsyncMock())).run(
+    return await TaskCall(AsyncMock(meta=None), access, Stopping(), Progress(AsyncMock())).run(
         SimpleNamespace(name="sign", result={}), {}, OpenCall()
     )
 
