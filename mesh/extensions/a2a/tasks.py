@@ -34,6 +34,7 @@ from gossamer.mesh.extensions.http.numbers import Rounded, with_integers
 from gossamer.mesh.extensions.records.errors import NoQuorum
 from gossamer.mesh.extensions.tasks.api.firm_handle import FirmHandle
 from gossamer.mesh.extensions.tasks.journal.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.values import ValueUnfit, check_answer
 
 if TYPE_CHECKING:
     from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
@@ -190,8 +191,21 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     else:
         given = to_answer(parts_of(params.message), asked.returns)
         value = with_integers(given, asked.returns, doubtful_in(params.message.parts))
-    await task.answer(value, by=by, question=asked.name, strict=True)
+    try:
+        await task.answer(value, by=by, question=asked.name, strict=True)
+    except NotAsked as refused:
+        if task.known.answer_refusal(asked.name) is None and not _fits(value, asked.returns):
+            raise InvalidParamsError(str(refused)) from None
+        raise
     return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
+
+
+def _fits(answer: Any, schema: Any) -> bool:
+    try:
+        check_answer(schema, answer)
+    except ValueUnfit:
+        return False
+    return True
 
 
 def _has_answer(task: TaskHandle, by: str) -> bool:

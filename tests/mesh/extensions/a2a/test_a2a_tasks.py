@@ -118,7 +118,7 @@ async def test_yes_and_no_answer_a_question_for_a_bool(answer: str, wanted: str)
 
     async with two_nodes(agent) as (one, _), A2AGateway(one) as gateway, await create_client(gateway.url) as client:
         task = await begun(client)
-        with pytest.raises(UnsupportedOperationError):
+        with pytest.raises(InvalidParamsError):
             await answers(client, message("perhaps", id="m2", task_id=task.id))
         await answers(client, message(answer, id="m3", task_id=task.id))
         assert (await client.get_task(GetTaskRequest(id=task.id))).artifacts[0].parts[0].text == wanted

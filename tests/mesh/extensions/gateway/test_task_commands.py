@@ -19,7 +19,7 @@ from a2a.server.agent_execution import AgentExecutor
 from a2a.server.tasks import TaskUpdater
 from a2a.types import AgentCard, CancelTaskRequest, GetTaskRequest, TaskState
 from a2a.types import Part as OutsidePart
-from a2a.utils.errors import TaskNotCancelableError, UnsupportedOperationError
+from a2a.utils.errors import InvalidParamsError, TaskNotCancelableError, UnsupportedOperationError
 from mcp import Client, StdioServerParameters
 
 from gossamer import Agent, TaskContext
@@ -65,7 +65,7 @@ async def test_a2a_asks_one_question_after_the_other(nodes: Nodes, streaming: bo
         assert question(events[-1]) == question(await client.get_task(GetTaskRequest(id=id))) == "Which size?"
         for _ in range(2):  # the repeat does not answer the second question
             assert question((await answers(client, message("7", id="m2", task_id=id)))[-1]) == "How many?"
-        with pytest.raises(UnsupportedOperationError, match="another type"):
+        with pytest.raises(InvalidParamsError, match="another type"):
             await answers(client, message("many", id="m3", task_id=id))
         last = (await answers(client, message("3", id="m4", task_id=id)))[-1]
         assert last.status.state == TaskState.TASK_STATE_COMPLETED
