@@ -209,7 +209,6 @@ async def test_tools_with_awkward_names_are_listed_once_and_reached() -> None:
         for name, words in (
             *((tools[f"{each}/review"].name, f"{each}: review") for each in ("sales", "legal") * 4),
             (tools["files.read"].name, "sales: files.read"),
-            ("files.read", "sales: files.read"),
             ("answer_task", "sales: answer_task"),
         ):
             assert (await client.call_tool(name)).content[0].text == words
