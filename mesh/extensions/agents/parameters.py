@@ -12,6 +12,7 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import UNSET
 
+from gossamer.crdt.typed.argument_schema import completed
 from gossamer.crdt.typed.constraints import is_pydantic_field
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import Converter, converter_of, schema_of
@@ -92,11 +93,13 @@ class Parameters:
             text = str(wrong).split("\n")[0]
             raise TypeError(f"cannot validate arguments against the annotations of {function!r}: {text}") from None
         for name in [] if self._single else [each for each, _, *has_default in fields if has_default]:
-            default, part = parameters[name].default, self.schema["properties"][name]
+            part = self.schema["properties"][name]
+            default = self._defaults[name].default if name in self._defaults else parameters[name].default
             if isinstance(default, int | float) or "enum" in part:  # callers see the schema, and a text may be a secret
                 self.schema["properties"][name] = part | default_keyword(default)
         own = {*field_types(fields[0][1]), *self.schema.get("properties", ())} if self._single else ()
         self._wrapper = self._names[0] if own and self._names[0] not in own else None
+        self.schema = completed(self.schema, self._fields.forms, self.description, self._wrapper)
 
     @property
     def takes_call(self) -> bool:
