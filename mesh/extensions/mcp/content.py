@@ -17,6 +17,7 @@ from referencing import Registry
 from gossamer.crdt.typed.schema_reader import Schema, field_options, items_of, kind_of, options_of, rewritten, takes
 from gossamer.mesh.extensions.gateway.backends.base import describe
 from gossamer.mesh.extensions.gateway.base.schemas import as_field, for_clients, is_part
+from gossamer.mesh.extensions.gateway.base.unknown_fields import closed, refuse_unknown_fields
 from gossamer.mesh.extensions.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
 from gossamer.mesh.extensions.http.numbers import with_integers
 from gossamer.mesh.messaging.content.part import Part
@@ -32,9 +33,13 @@ MESSAGE_CHARS_MAX = 1000  # length of the text in a progress notification
 def input_schema(arguments: Schema, *, is_imported: bool = False) -> dict[str, Any]:
     """Convert the schema of a function's arguments to that of a tool's."""
     schema = for_clients(arguments)
-    if not is_imported:
-        schema = rewritten(schema, _with_encoding)
-    return {"type": "object", **schema} if _has_names(arguments) else as_field(ARGUMENT, schema)
+    schema = {"type": "object", **schema} if _has_names(arguments) else as_field(ARGUMENT, schema)
+    return schema if is_imported else closed(rewritten(schema, _with_encoding))
+
+
+def check_fields(given: dict[str, Any], arguments: Schema) -> None:
+    """Raise ``NoParameter`` if the arguments of a tool have a field that a function with this schema lacks."""
+    refuse_unknown_fields(given, arguments if _has_names(arguments) else as_field(ARGUMENT, arguments))
 
 
 def _with_encoding(schema: dict[str, Any]) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from typing import Any
 
 from gossamer.crdt.typed.schema_reader import Schema, is_untyped, options_of
 from gossamer.mesh.extensions.gateway.base.schemas import for_clients
+from gossamer.mesh.extensions.gateway.base.unknown_fields import closed
 from gossamer.mesh.extensions.gateway.base.values import parts_in
 from gossamer.mesh.extensions.mcp.content import as_progress, as_text
 from gossamer.mesh.extensions.mcp.tool_access import Question
@@ -71,7 +72,7 @@ def form_for(returns: Schema | None) -> Form | None:
 
 def json_form(returns: Schema | None) -> Form:
     """The form for an answer that has no other, where a form is the only way to ask."""
-    description = f"The answer in JSON, with this schema: {as_text(for_clients(returns or {}))}"
+    description = f"The answer in JSON, with this schema: {as_text(closed(for_clients(returns or {})))}"
     fields = {FIELD: {"type": "string", "description": description}}
     return Form({"type": "object", "properties": fields, "required": [FIELD]}, True, (), is_json=True)
 

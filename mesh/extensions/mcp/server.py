@@ -30,6 +30,7 @@ from gossamer.mesh.extensions.mcp.cancels import CallTable, OpenCall
 from gossamer.mesh.extensions.mcp.content import (
     HINTS,
     as_progress,
+    check_fields,
     failure,
     from_arguments,
     input_schema,
@@ -124,6 +125,8 @@ class ToolServer:
                 access.require_member()
             raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r:.200} now; list the tools again")
         parsed = with_parsed_json(given, offer.arguments)
+        if not offer.is_imported:  # its server decides
+            check_fields(parsed, offer.arguments)
         # A capability first gets the text, which its validator may read. A task would only fail later.
         arguments = from_arguments(parsed if offer.is_task else given, offer.arguments, is_imported=offer.is_imported)
         check_size(arguments, "the arguments")

@@ -21,6 +21,7 @@ from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.gateway.base.mesh_access import Event, Offer
 from gossamer.mesh.extensions.gateway.base.schemas import for_clients
 from gossamer.mesh.extensions.gateway.base.stopping import Stopping
+from gossamer.mesh.extensions.gateway.base.unknown_fields import closed
 from gossamer.mesh.extensions.gateway.base.values import check_size, parts_in
 from gossamer.mesh.extensions.http.numbers import with_integers
 from gossamer.mesh.extensions.mcp.cancels import OpenCall
@@ -49,7 +50,7 @@ Result: TypeAlias = types.CallToolResult | types.InputRequiredResult | dict[str,
 log = escaping_logger("gossamer.gateway")
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Answer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the tool that answers tasks."""
 
     task: str
@@ -69,7 +70,7 @@ def answer_tool(name: str) -> types.Tool:
     }
     return types.Tool(
         name=name, description="Answer the question that a task has asked, and wait for its result.",
-        input_schema={"type": "object", "properties": properties, "required": ["task", "answer"]},
+        input_schema=closed({"type": "object", "properties": properties, "required": ["task", "answer"]}),
         annotations=types.ToolAnnotations(idempotent_hint=False),
     )  # fmt: skip
 
@@ -289,7 +290,7 @@ class TaskCall:
         ]
         texts = ["\n".join(filter(None, lines))]
         if first.schema:
-            texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
+            texts.append(f"The JSON schema of the answer: {as_text(closed(for_clients(first.schema)))}")
         content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
         return types.CallToolResult(content=content, is_error=bool(trouble))
 
