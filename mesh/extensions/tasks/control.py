@@ -94,6 +94,7 @@ class TaskSubmit(TaskChange, frozen=True, tag="task-submit"):
     delay: Annotated[float, Meta(ge=0)] | None = None
     at_ms: Annotated[int, Meta(ge=0)] | None = None
     agent: Name | None = None
+    by: By = ""
 
     async def need(self, node: CoreNode) -> Need:
         return Need("task", self.name, self.namespace)
@@ -110,6 +111,7 @@ class TaskSubmit(TaskChange, frozen=True, tag="task-submit"):
             delay=self.delay,
             at=_datetime_of(self.at_ms),
             agent=self.agent,
+            **({"by": self.by} if self.by else {}),  # a client names itself
         )
         return {**task_fields(node, task), "copies": task.copies}
 
@@ -562,6 +564,7 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "awaited_signals": {wait.name: wait.returns for wait in status.awaited_signals},
         "queued_signals": dict(Counter(signal.entry.name for signal in status.inbox.queued.values())),
         "pause_requested": status.request.do == "pause" and not status.is_over,
+        "cancel_requested": status.request.do == "cancel" and not status.is_over,
         "unresolved": unresolved,
         "result_schemas": _result_schemas(status, unresolved),
     }
