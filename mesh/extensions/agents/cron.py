@@ -73,6 +73,16 @@ class Cron:
             found, at = at, self.next(at)
         return found
 
+    def name_of(self, due_ms: int) -> str:
+        """Name the run that is due then. A fixed time has its local name, on which all tz databases agree."""
+        if not self._is_fixed:
+            return when(due_ms)
+        from cronsim import CronSim
+
+        # A time that the clocks skip is due at the end of the gap, so the search goes back from there.
+        local = datetime.fromtimestamp(due_ms // 1000 + 1, self.zone).replace(tzinfo=None)
+        return next(CronSim(self._expanded, local, reverse=True)).strftime("%Y-%m-%dT%H:%M")
+
     def _local_times(self, after: datetime) -> Iterator[datetime]:
         """The matching times on a calendar without a time zone, in order."""
         from cronsim import CronSim, CronSimError  # a program without schedules imports this module too
@@ -150,5 +160,5 @@ def _number(text: str, name: str, least: int, most: int) -> int:
 
 
 def when(at_ms: int) -> str:
-    """Format a time as in the keys of scheduled tasks: 2026-12-19T02:00Z."""
+    """Format a time in UTC, as in the keys of runs that follow real time: 2026-12-19T02:00Z."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%MZ")

@@ -44,7 +44,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
     ``takes_call``: it has a parameter annotated ``Call``, so it may save a value for a conversation.
     ``is_imported``: a server outside of the mesh has named its parameters.
-    ``exclusive`` and ``internal`` are as in ``@agent.task``. ``function`` names the code of a task: "FILE:FUNCTION".
+    ``exclusive``, ``internal`` and ``quorum`` are as in ``@agent.task``.
+    ``function`` names the code of a task: "FILE:FUNCTION".
     ``cron`` and ``timezone`` are its schedule, or "". ``limit`` is the ``max_concurrency`` of a function.
     """
 
@@ -69,6 +70,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     cron: str = ""
     timezone: str = ""
     limit: Annotated[int, Meta(ge=1)] | None = None
+    quorum: bool = True
 
     def described(self, function: Callable[..., Any], parameters: Any, *, takes_call: bool = False) -> Capability:
         """Return a copy with the description and schemas of ``function``."""

@@ -94,6 +94,7 @@ def declare(
         keep_ms=keep_ms,
         exclusive=bool(exclusive),
         internal=bool(internal),
+        quorum=bool(quorum),
         function=_code_name(function),
         cron="" if schedule is None else schedule.text,
         timezone="" if schedule is None else str(schedule.zone),

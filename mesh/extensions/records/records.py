@@ -308,7 +308,9 @@ class Records:
         return bool(electors(self._context) or self._context.members.missed_keepers())
 
     async def check_quorum(self) -> str:
-        """Return why no key could be settled now, or "" if a quorum has answered. Raises ``Closed``."""
+        """Return why there is no quorum now, or "" if one has answered or none is needed. Raises ``Closed``."""
+        if not self.has_electors:
+            return ""
         if self._context.joining.awaits("required member"):
             return UNREACHED
         electorate = await self.keeper.survivor.electors()

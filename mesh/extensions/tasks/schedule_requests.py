@@ -10,13 +10,16 @@ from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.core.control_request import ControlQuery
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.node import CoreNode
-from gossamer.mesh.extensions.agents.cron import Cron, when
+from gossamer.mesh.extensions.agents.cron import Cron
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.extensions.agents.records import Capability
 from gossamer.mesh.extensions.agents.time_zones import zone_of
+from gossamer.mesh.extensions.records.extension import RecordsExtension
+from gossamer.mesh.extensions.records.task_names import SCHEDULES
 from gossamer.mesh.extensions.tasks.extension import TasksExtension
 from gossamer.mesh.extensions.tasks.journal.wire import id_of
-from gossamer.mesh.extensions.tasks.scheduling.schedule import stored_runs
+from gossamer.mesh.extensions.tasks.scheduling.schedule_state import Registers, Run
+from gossamer.mesh.migrations.shared_schedules import shared_runs
 
 READ_S = 5.0  # for the last runs of all schedules
 READ_AT_ONCE = 16
@@ -25,7 +28,8 @@ READ_AT_ONCE = 16
 class Schedules(ControlQuery, frozen=True, tag="schedules"):
     """Each schedule with its next time and its last run. One that has run stays listed when no node offers its task.
 
-    ``cron`` is empty then. ``last_state`` is None if that run cannot be read.
+    ``cron`` is empty then. ``last_state`` is None if that run cannot be read. ``reason`` names the members without
+    which no run begins, or is empty.
     """
 
     async def answer(self, node: CoreNode) -> Any:
@@ -46,39 +50,62 @@ class Schedules(ControlQuery, frozen=True, tag="schedules"):
 
 
 def _rows(context: Context) -> list[dict[str, Any]]:
-    runs: dict[tuple[str, str], int] = {}
+    runs: dict[tuple[str, str, str], Run] = {}
     for inside in (context, *context.private.values()):
-        runs |= stored_runs(inside)
+        runs |= _stored_runs(inside)
     rows: dict[tuple[str, ...], dict[str, Any]] = {}
-    unscheduled = set()
+    offered = set()
     for agent in AgentsExtension.of(context.node).list():
         for offer in agent.tasks:
-            task = agent.namespace, offer.name
+            own = agent.namespace, offer.name, agent.name
+            shared = agent.namespace, offer.name, ""
+            offered |= {own, shared}
             if not offer.cron:
-                unscheduled.add(task)
                 continue
-            key = (*task, offer.cron, offer.timezone)
-            row = rows.setdefault(key, _row(agent.namespace, offer, runs.get(task)))
+            last = max(filter(None, map(runs.get, (own, shared))), default=None)
+            row = rows.setdefault((*own, offer.cron, offer.timezone), _row(agent.namespace, agent.name, offer, last))
             if not agent.stale and agent.node.name not in row["nodes"]:
                 row["nodes"].append(agent.node.name)
                 row["next_ms"] = row["next_ms"] or _next_ms(offer, context.now_ms())
-    for namespace, name in runs.keys() - unscheduled - {key[:2] for key in rows}:
+                row["reason"] = _reason(context.private.get(agent.namespace, context)) if offer.quorum else ""
+    continued = {(namespace, name, "") for namespace, name, agent_name in runs if agent_name}
+    for key in runs.keys() - offered - continued:
+        namespace, name, agent_name = key
         if context.rights.may_see(namespace) and context.rights.may_see(namespace, context.id):
-            rows[namespace, name] = _row(namespace, Capability(name), runs[namespace, name])
+            rows[key] = _row(namespace, agent_name, Capability(name), runs[key])
     return [rows[key] for key in sorted(rows)]
 
 
-def _row(namespace: str, offer: Capability, last_ms: int | None) -> dict[str, Any]:
+def _stored_runs(context: Context) -> dict[tuple[str, str, str], Run]:
+    """Return the last run of each schedule, by namespace, name and agent. One with the keys of 0.8 has no agent."""
+    keys = [*context.space(SCHEDULES).live_keys()] if context.has_space(SCHEDULES) else []
+    runs = {(*task, ""): run for task, run in shared_runs(context, keys).items()}
+    for key in keys:
+        match key.split("/"):
+            case [namespace, name, agent, "run"] if run := Registers(context, key.removesuffix("/run")).last_run():
+                runs[namespace, name, agent] = run
+    return runs
+
+
+def _reason(context: Context) -> str:
+    records = context.extension(RecordsExtension).records
+    awaited = records.awaited_members() if records.has_electors else []
+    return f"it waits for a quorum: {records.members.describe_awaited(awaited)}" if awaited else ""
+
+
+def _row(namespace: str, agent: str, offer: Capability, last: Run | None) -> dict[str, Any]:
     return {
         "namespace": namespace,
         "name": offer.name,
+        "agent": agent,
         "cron": offer.cron,
         "timezone": offer.timezone,
         "nodes": [],
         "next_ms": None,
-        "last_ms": last_ms,
-        "last_id": None if last_ms is None else id_of(namespace, offer.name, when(last_ms)),
+        "last_ms": None if last is None else last.due_ms,
+        "last_id": None if last is None else id_of(namespace, offer.name, last.key),
         "last_state": None,
+        "reason": "",
     }
 
 

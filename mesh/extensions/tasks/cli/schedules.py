@@ -15,8 +15,8 @@ WAIT_S = 30.0  # the node asks other members
 def schedules(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List scheduled tasks, with their last and next run.
 
-    Times are local. Each JSON object has the keys namespace, name, cron, timezone, nodes, next_ms, last_ms, last_id and
-    last_state. A schedule without nodes does not run.
+    Times are local. Each JSON object has the keys namespace, name, agent, cron, timezone, nodes, next_ms, last_ms,
+    last_id, last_state and reason. A schedule does not run without nodes, or while it has a reason.
     """
     from gossamer.mesh.extensions.tasks.cli.task_list import local_time
 
@@ -25,12 +25,17 @@ def schedules(data: Path | None, mesh: str | None, as_json: bool) -> None:
     cells = [
         {
             "name": f"{row['namespace']}/{row['name']}".removeprefix("default/"),
+            "agent": row.get("agent"),
             "schedule": f"{row['cron']} {row['timezone']}".strip(),
             "next": row["next_ms"] and local_time(row["next_ms"]),
             "last": row["last_ms"] and local_time(row["last_ms"]),
             "state": row["last_state"],
             "nodes": ", ".join(row["nodes"]) or "(none offers it)",
+            "reason": row.get("reason"),
         }
         for row in rows
     ]
-    Output(json=as_json).table(cells, ("name", "schedule", "next", "last", "state", "nodes"), full=rows)
+    columns = ["name", "agent", "schedule", "next", "last", "state", "nodes"]
+    if any(cell["reason"] for cell in cells):
+        columns.append("reason")
+    Output(json=as_json).table(cells, columns, full=rows)

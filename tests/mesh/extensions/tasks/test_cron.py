@@ -8,12 +8,15 @@ import zoneinfo
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from importlib.resources import files
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
 
 from gossamer import Agent, TaskContext
 from gossamer.mesh.extensions.agents.cron import Cron, when
+from gossamer.mesh.extensions.agents.time_zones import zone_of
 
 MINUTE = timedelta(minutes=1)
 
@@ -188,6 +191,7 @@ async def printing(options: Options) -> None: ...
         ({"arguments": {"topic": "tea", "pages": 1}}, "`pages`"),
         ({"arguments": {"topic": object()}}, "not supported"),
         ({"cron": None}, "cron= too"),
+        ({"cron": None, "arguments": None, "quorum": False}, "cron= too"),
     ],
 )
 def test_a_task_that_could_never_run_is_refused(options: dict, text: str) -> None:
@@ -199,6 +203,39 @@ def test_a_task_that_could_never_run_is_refused(options: dict, text: str) -> Non
 def test_a_misspelt_field_of_a_model_is_refused(arguments: dict) -> None:
     with pytest.raises(ValueError, match="no field `langage`"):
         Agent("a").task("print", cron="@daily", arguments=arguments)(printing)
+
+
+@pytest.mark.parametrize(
+    ("cron", "after", "name"),
+    [
+        ("30 2 * * *", "2026-03-27T12:00Z", "2026-03-28T02:30"),
+        ("30 2 * * *", "2026-03-28T12:00Z", "2026-03-29T02:30"),  # the clocks skip it
+        ("30 2 * * *", "2026-10-24T12:00Z", "2026-10-25T02:30"),  # they repeat it
+        ("30 * * * *", "2026-10-25T01:00Z", "2026-10-25T01:30Z"),
+    ],
+)
+def test_a_fixed_time_is_named_by_its_local_time(cron: str, after: str, name: str) -> None:
+    schedule = Cron(cron, ZoneInfo("Europe/Berlin"))
+    assert schedule.name_of(schedule.next(ms(after))) == name
+
+
+@pytest.mark.parametrize(
+    ("label", "text", "hours"),
+    [("tzdata.zi", "# version 2023c", 5), ("tzdata.zi", "# version 2999a", 6), ("+VERSION", "2999a", 6), ("x", "", 5)],
+)
+def test_the_newer_tz_database_is_used(tmp_path: Path, label: str, text: str, hours: int) -> None:
+    (tmp_path / "Asia").mkdir()
+    (tmp_path / "Asia/Almaty").write_bytes(files("tzdata.zoneinfo").joinpath("Etc/GMT-6").read_bytes())
+    (tmp_path / label).write_text(f"{text}\n")
+    zoneinfo.reset_tzpath([tmp_path])
+    ZoneInfo.clear_cache(only_keys=["Asia/Almaty"])
+    try:
+        for given in ("Asia/Almaty", ZoneInfo("Asia/Almaty")):
+            zone = zone_of(given)
+            assert (str(zone), zone.utcoffset(datetime(2025, 1, 1))) == ("Asia/Almaty", timedelta(hours=hours))
+    finally:
+        zoneinfo.reset_tzpath()
+        ZoneInfo.clear_cache(only_keys=["Asia/Almaty"])
 
 
 def test_a_machine_without_a_tz_database_has_utc_and_names_the_remedy(monkeypatch: pytest.MonkeyPatch) -> None:

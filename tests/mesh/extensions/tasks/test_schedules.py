@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from gossamer import Agent, Node, TaskContext
+from gossamer.mesh.extensions.tasks.schedule_requests import Schedules
 from gossamer.sim import World
+from tests import inside
 from tests.mesh.extensions.tasks.support import SECRET, start
 
 DAY = 86_400.0
@@ -42,7 +44,7 @@ def run_to(world: World, seconds: float) -> None:
 
 @pytest.mark.parametrize(
     ("size", "down", "how", "at"),
-    [(4, 1, "kill", 30.0), (4, 1, "crash", 59.9), (3, 2, "crash", 30.0), (2, 1, "crash", 30.0), (3, 1, "stop", 59.99)],
+    [(4, 1, "kill", 30.0), (4, 1, "crash", 59.9), (3, 2, "stop", 30.0), (2, 1, "kill", 30.0), (3, 1, "stop", 59.99)],
 )
 def test_a_schedule_runs_while_members_are_down(world: World, size: int, down: int, how: str, at: float) -> None:
     nodes = start(world, size, clock := Clock(world))
@@ -51,6 +53,68 @@ def test_a_schedule_runs_while_members_are_down(world: World, size: int, down: i
         getattr(each, how)()
     run_to(world, 190.0)
     assert clock.minutes == [1, 2, 3]
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_minority_says_why_it_waits_and_then_makes_up_for_the_last_time(world: World, size: int, caplog) -> None:
+    stays, *others = start(world, size, clock := Clock(world))
+    run_to(world, 30.0)
+    for host in others:
+        host.crash()
+    run_to(world, 490.0)
+    assert clock.minutes == []
+    (row,) = world.run_in(stays, Schedules().answer(stays.node))
+    for text in (row["reason"], caplog.text):
+        assert others[0].name in text and "gossamer retire" in text and "--no-keeper" in text
+    others[0].restart()
+    run_to(world, 550.0)
+    assert clock.minutes == [8, 9]
+
+
+@pytest.mark.parametrize("cut_at", [30.0, 58.0, 60.003, 60.005, 60.007])
+def test_a_run_begins_on_one_side_whenever_the_partition_does(world: World, cut_at: float) -> None:
+    """A cut between the search for a key and the creation of its task leaves one task on each side."""
+    *_, laptop = start(world, 3, clock := Clock(world))
+    run_to(world, cut_at)
+    with world.partition([laptop]):
+        run_to(world, 130.0)
+    run_to(world, 170.0)
+    assert clock.minutes == [1, 2]
+
+
+@pytest.mark.parametrize("options", [{"data": None}, {"keeper": False}])
+def test_members_that_keep_nothing_neither_delay_a_run_nor_have_a_quorum(world: World, options: dict) -> None:
+    (server,) = start(world, 1, clock := Clock(world))
+    for host in world.spawn(2, program=partial(Node, secret=SECRET), **options):
+        clock(host.node.add(Agent("worker")))
+    run_to(world, 30.0)
+    with world.partition([server]):
+        run_to(world, 130.0)
+    run_to(world, 170.0)
+    assert clock.minutes == [1, 2]
+
+
+def test_a_mesh_without_disks_runs_on_each_side_also_after_a_script_with_one(world: World) -> None:
+    clock = Clock(world)
+    one, other = world.spawn(2, data=None)
+    for host in (one, other):
+        clock(host.node.add(Agent("worker")))
+    (script,) = world.spawn(1)
+    run_to(world, 20.0)
+    script.stop()
+    run_to(world, 70.0)
+    with world.partition([one]):
+        run_to(world, 130.0)
+    assert clock.minutes == [1, 2, 2]
+
+
+def test_without_quorum_each_side_runs(world: World) -> None:
+    laptop, *_ = start(world, 3, clock := Clock(world, quorum=False))
+    run_to(world, 70.0)
+    with world.partition([laptop]):
+        run_to(world, 130.0)
+    run_to(world, 190.0)
+    assert clock.minutes == [1, 2, 2, 3]
 
 
 @pytest.mark.parametrize("stays", range(3))
@@ -65,7 +129,7 @@ def test_a_run_whose_once_waits_for_a_majority_holds_up_no_later_one(world: Worl
         async def mail(id: str) -> None:
             mailed.append(id)
 
-        @agent.task("tick", cron="* * * * *")
+        @agent.task("tick", cron="* * * * *", quorum=False)
         async def tick(ctx: TaskContext) -> None:
             await ctx.step("build", build, ctx.id)
             await ctx.once("mail", mail, ctx.id)
@@ -87,7 +151,7 @@ def test_a_run_that_loses_its_majority_as_its_once_starts_holds_up_no_later_one(
     minutes = list[int]()
 
     def define(agent: Agent) -> None:
-        @agent.task("tick", cron="* * * * *")
+        @agent.task("tick", cron="* * * * *", quorum=False)
         async def tick(ctx: TaskContext) -> None:
             minutes.append(int(world.now // 60))
             await ctx.once("settle the key", asyncio.sleep, 0)
@@ -288,19 +352,45 @@ def test_a_changed_schedule_makes_up_for_its_own_time_and_the_run_is_listed_as_n
     assert clock.minutes == [1, 10] and len(world.run(node.node.tasks(since=60))) == 1
 
 
-@pytest.mark.parametrize(
-    ("name", "namespace", "warnings"), [("billing", "default", 1), ("mail", "default", 0), ("billing", "other", 0)]
-)
-def test_another_agent_with_a_task_of_that_name_is_reported(world: World, caplog, name, namespace, warnings) -> None:
-    async def add(node: Node, agent: Agent, options: dict) -> None:
-        Clock(world).define(agent, options)
-        node.add(agent)
+def test_each_agent_has_its_own_schedule_which_its_replicas_share(world: World) -> None:
+    clocks = {name: Clock(world) for name in ("billing", "mail", "unscheduled")}
+    nodes = start(world, 2, lambda agent: None)
+    for host, names in zip(nodes, [("billing", "mail"), ("mail", "unscheduled")], strict=True):
+        for name in names:
+            clocks[name].define(host.node.add(Agent(name)), {} if name == "unscheduled" else {"cron": "* * * * *"})
+    run_to(world, 190.0)
+    assert [clock.minutes for clock in clocks.values()] == [[1, 2, 3], [1, 2, 3], []]
+    rows = world.run_in(nodes[0], Schedules().answer(nodes[0].node))
+    assert [(row["agent"], row["last_state"]) for row in rows] == [("billing", "completed"), ("mail", "completed")]
 
-    one, other = world.spawn(2)
-    world.run_in(one, add(one.node, Agent("mail"), {"cron": "* * * * *"}))
-    world.run_in(other, add(other.node, Agent(name, namespace=namespace), {}))
-    run_to(world, 130.0)
-    assert caplog.text.count("offered by agents of several names") == warnings
+
+@pytest.mark.parametrize("keep", [None, 1.0])
+def test_a_fixed_time_runs_once_although_nodes_disagree_about_its_zone(world: World, keep: float | None) -> None:
+    clock = Clock(world)
+    for host, minutes in zip(start(world, 2, lambda agent: None), (0, -2), strict=True):
+        zone = timezone(timedelta(minutes=minutes), "the same name")
+        clock.define(host.node.add(Agent("clock")), {"cron": "1 0 * * *", "timezone": zone, "keep": keep})
+    run_to(world, 200.0)
+    assert clock.minutes == [1]
+
+
+@pytest.mark.parametrize(("had_submitted", "minutes"), [(False, [2, 3]), (True, [3])])
+def test_each_agent_continues_the_stored_schedule_of_0_8(world: World, had_submitted: bool, minutes: list) -> None:
+    """The process of 0.8 has ended after the run of minute 1, or just before it could record that of minute 2."""
+    (host,) = start(world, 1, lambda agent: None)
+    run_to(world, 135.0)
+    space = inside.context(host.node).space("mesh.schedules")
+    for key in ("default/tick", "default/tick/run"):
+        space.register(key).set(inside.context(host.node).now_ms() // 60_000 * 60_000 - 60_000)
+    if had_submitted:
+        task = world.run_in(host, host.node.submit("tick", key="2026-01-01T00:02Z"))
+        world.run_in(host, task.cancel())
+    clocks = Clock(world), Clock(world)
+    for name, clock in zip(("billing", "mail"), clocks, strict=True):
+        clock(host.node.add(Agent(name)))
+    run_to(world, 190.0)
+    assert sorted(clocks[0].minutes + clocks[1].minutes) == [*minutes, 3]
+    assert all(clock.minutes[-1] == 3 for clock in clocks)
 
 
 def test_a_schedule_that_is_added_to_a_joined_node_begins_at_once(world: World) -> None:
