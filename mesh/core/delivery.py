@@ -85,7 +85,7 @@ class Delivery:
         self._progress = progress
         self._drain_s = config.drain_s
         self._intake = Intake(identity.id, registry)
-        self._advice = "give them time with stop(grace=SECONDS) or --grace"  # for the handlers that a stop abandons
+        self._advice = "they need a longer grace period"  # for the handlers that a stop abandons
         self._grace_ends = inf  # a second call of ``stop`` can shorten the wait for handlers
         self.handlers = Handlers(
             env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self._tasks,
@@ -195,17 +195,11 @@ class Delivery:
         if grace_s is not None:
             self._grace_ends = min(self._grace_ends, self._env.mono() + grace_s * SECOND)
 
-    async def begin_deferred_handlers(self, timeout_s: float) -> None:
-        """Wait for the handlers that would have begun by now, had the node not given its event loop turns."""
-        await self._wait_while([self.handlers.deferred()], timeout_s)
-
     async def drain_handlers(self, admitted: list[Callable[[], bool]], timeout_s: float) -> None:
         """Wait for the ``admitted`` messages and requests, and refuse new requests meanwhile."""
         self._intake.is_closed = True
         if await self._wait_while(admitted, timeout_s):
             self._advice = "they arrived too late for its grace period"
-        else:
-            self._advice = "they need a longer grace period"
         self._intake.is_closed = False  # the block of a lock may still wait for a request
 
     async def _wait_while(self, checks: list[Callable[[], bool]], timeout_s: float) -> bool:

@@ -305,11 +305,8 @@ async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
         {"event": "stopping", "grace_s": options.grace_s, "hand_over_s": HAND_OVER_S},
         f"waiting {waits}; a second Ctrl-C or SIGTERM stops at once",
     )
-    grace_s = affordable_grace_s(options.grace_s)
-    # The default is in the configuration of the node. As an argument, it would make the stop wait for handlers too.
-    is_default = not options.is_grace_given and grace_s == options.grace_s
     try:
-        await node.stop(None if is_default else grace_s)
+        await node.stop(affordable_grace_s(options.grace_s))
     finally:
         notice.cancel()
 

@@ -41,7 +41,6 @@ class UpOptions:
     chaos: bool
     advertise: str | None = None
     grace_s: float = DEFAULT.grace_s
-    is_grace_given: bool = False
     agents: tuple[Agent, ...] = ()
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     name_prefix: str = ""  # applies to its name in the mesh, not to its data directory

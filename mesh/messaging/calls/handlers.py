@@ -671,10 +671,6 @@ class Handlers:
         """Return a function that checks whether any of the program's present messages and requests is unfinished."""
         return partial(self._has_any_until, self._serial)
 
-    def deferred(self) -> Callable[[], bool]:
-        """Like ``admitted``, for those that only wait for a turn of the loop to begin."""
-        return partial(self._turns.has_any_until, self._serial)
-
     def _has_any_until(self, last: int) -> bool:
         return self._backlog.has_any_until(last) or any(self._is_awaited(run, last) for run in self._running.values())
 

@@ -107,7 +107,3 @@ class Turns:
 
     def is_waiting(self, rank: Rank) -> bool:
         return rank in self._waiting
-
-    def has_any_until(self, last: int) -> bool:
-        """Whether a handler with a serial number up to ``last`` waits for its turn."""
-        return any(serial <= last for _, serial in self._waiting)

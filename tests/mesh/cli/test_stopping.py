@@ -198,33 +198,3 @@ def test_a_sys_exit_that_ends_the_node_is_logged_with_its_place(nodes: Nodes, ca
     node = nodes.spawn("run", str(program), "--no-discovery", "--listen", "127.0.0.1:0")
     assert node.wait() == 3
     assert "in give_up" in capfd.readouterr().err.partition("sys.exit(3) has ended the node")[2]
-
-
-NOTES_THE_GRACE = """
-from pathlib import Path
-from gossamer import Node
-from tests.mesh.cli.shop import agent
-
-stop = Node.stop
-
-async def noting(node, grace=None):
-    with Path(__file__).with_name("graces").open("a") as file:
-        print(grace, file=file)
-    await stop(node, grace)
-
-Node.stop = noting
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("program", ["noting.py", "crew.toml"])
-@pytest.mark.parametrize("grace", [None, GRACE_S])
-def test_only_a_grace_period_that_was_given_applies_to_handlers(nodes: Nodes, program: str, grace) -> None:
-    (nodes.folder / "noting.py").write_text(NOTES_THE_GRACE)
-    (nodes.folder / "crew.toml").write_text('[agents.shop]\nfile = "noting.py"\n')
-    options = [] if grace is None else [f"--grace={grace}"]
-    process = nodes.spawn("run", str(nodes.folder / program), "--no-discovery", "--listen", "127.0.0.1:0", *options)
-    read_until(process, "ready")
-    process.terminate()
-    assert process.wait() == 0
-    assert (nodes.folder / "graces").read_text().split()[0] == str(grace)

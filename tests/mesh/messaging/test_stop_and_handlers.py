@@ -64,10 +64,9 @@ def test_each_handler_finishes_or_is_counted(seed: int, grace: float | None, mon
         world.run(send_all(sender.node, receiver.name, range(3), durable=True))
         world.run(send_all(sender.node, receiver.name, range(15)))
         world.run_for(0.1)
-        assert seconds_to_stop(world, receiver, grace) < min(grace or 0, 3) + 0.5
+        assert seconds_to_stop(world, receiver, grace) < min(10 if grace is None else grace, 3) + 0.5
     assert len(finished) + abandoned(caplog) == 20
-    assert bool(warning(caplog)) == (grace != 100)
-    assert ("stop(grace=" in warning(caplog)) == (grace is None)
+    assert bool(warning(caplog)) == (grace in (0, 1.5))
 
 
 def test_a_grace_waits_neither_for_streams_nor_for_later_messages(world: World, start: Start, caplog) -> None:
@@ -91,7 +90,7 @@ def test_a_grace_waits_neither_for_streams_nor_for_later_messages(world: World, 
     assert abandoned(caplog) == 3
 
 
-@pytest.mark.parametrize(("grace", "handler_s"), [(None, 0), (10, 0), (10, 0.2)])
+@pytest.mark.parametrize(("grace", "handler_s"), [(None, 0), (None, 0.2), (10, 0.2)])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_stop_under_load_handles_or_reports_each_message(seed: int, grace, handler_s: float, caplog) -> None:
     sent = []
@@ -121,7 +120,7 @@ def test_a_stop_under_load_handles_or_reports_each_message(seed: int, grace, han
         refused = node.dropped.get("handlers_busy", 0)
         lost = refused + sender.node.dropped["link_ended"]
     interrupted = abandoned(caplog) - refused
-    assert grace is None or len(handled) >= sent_before_stop
+    assert len(handled) >= sent_before_stop
     assert len(handled) + lost + interrupted == len(sent)
     assert sum(map(int, re.findall(r"count=(\d+)", caplog.text))) == lost
     assert sum(map(int, re.findall(r"has dropped (\d+)", caplog.text))) == refused

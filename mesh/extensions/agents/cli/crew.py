@@ -169,7 +169,7 @@ def members_of(
 ) -> Iterator[Member]:  # fmt: skip
     """Each process of the crew, ready to be started. ``leaving``: the agent of each former node. Raises ``Misused``."""
     listening = listen_options(listen, nodes, advertise)
-    grace = {} if grace_s is None else {GRACE_VARIABLE: str(grace_s)}  # only one that is given applies to handlers
+    grace = {} if grace_s is None else {GRACE_VARIABLE: str(grace_s)}
     for at, (name, role) in enumerate(crew.agents.items()):
         environment = {
             **child_environment(), **relay_environment(), **grace, **role.env, NODE_VARIABLE: nodes.encode(),
