@@ -274,3 +274,15 @@ async def test_an_editor_that_exits_cancels_a_task_only_by_saying_so(
     if not cancels:
         site.may_finish.set()
     assert await last_state(site.nodes[0], id) == state
+
+
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+async def test_the_stop_of_a_gateway_ends_only_the_wait(site: Site, mode: str) -> None:
+    async with AsyncExitStack() as opened:
+        async with MCPGateway(site.nodes[0]) as gateway:
+            client = await opened.enter_async_context(Client(gateway.url, mode=mode))
+            calling = asyncio.create_task(client.call_tool("task"))
+            await eventually(lambda: site.running == 1)
+        id = next_call(await calling)["task"]
+    site.may_finish.set()
+    assert await last_state(site.nodes[0], id) == "completed"
