@@ -46,7 +46,7 @@ def has_extension(ctx: Any) -> bool:
 def require_extension(ctx: Any) -> None:
     if not has_extension(ctx):
         text = f"declare the extension {EXTENSION} in the client's capabilities, with protocol 2026-07-28 or later"
-        required = {"requiredCapabilities": {"extensions": {EXTENSION: {}}}}
+        required: dict[str, Any] = {"requiredCapabilities": {"extensions": {EXTENSION: {}}}}
         raise MCPError(types.MISSING_REQUIRED_CLIENT_CAPABILITY, text, required)
 
 
