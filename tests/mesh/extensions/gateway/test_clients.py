@@ -30,6 +30,8 @@ from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 from cryptography.x509 import load_pem_x509_certificate
 
 from gossamer import Agent, Node, TaskContext
+from gossamer.mesh.extensions.gateway.base.task_owners import VIA
+from gossamer.mesh.extensions.tasks.execution.context import status_of
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.gateway.agents import two_nodes
 from tests.mesh.extensions.gateway.certificates import Authority
@@ -60,6 +62,7 @@ MCP_CLIENTS = {
     "mcp-java-legacy": ("java/mcp", "Legacy"), "mcp-java": ("java/mcp", "Modern"),
 }  # fmt: skip
 WITH_FORMS = ("mcp-python-2", "mcp-js-2", "mcp-go", "mcp-java")  # with the others, the model gets the question
+ONLY_CLOSE = (*WITH_FORMS, "mcp-java-legacy")  # these give up a call by closing its connection, which ends no task
 RECEIVED = {"call": "TEA", "stream": ["t", "e", "a"], "question": "When?", "result": "tea at noon"}
 
 # What a distribution's nginx.conf has around a site, with all files in one folder. The header is for the tests.
@@ -108,6 +111,7 @@ def host() -> Agent:
 
     began = defaultdict[str, asyncio.Event](asyncio.Event)
     ended = defaultdict[str, asyncio.Event](asyncio.Event)
+    continuing = set[str]()
 
     async def hang(key: str) -> None:
         began[key].set()
@@ -122,12 +126,15 @@ def host() -> Agent:
 
     @agent.task("hang_in_step")
     async def hang_in_step(key: str, ctx: TaskContext) -> None:
+        if status_of(ctx).task.by.removesuffix(VIA) in ONLY_CLOSE:
+            continuing.add(key)
         await ctx.step("hang", hang, key)
 
     @agent.capability("ended")
     async def wait_for_end(key: str) -> str:
-        await ended[key].wait()
-        return "ended"
+        if key not in continuing:
+            await ended[key].wait()
+        return await state(key)
 
     @agent.capability("began")
     async def wait_for_beginning(key: str) -> str:
@@ -187,7 +194,7 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     ((port, prefix),) = re.findall(r"--public-url https://example.com:(\d+)(\S+)", manual)
     authority, tokens = Authority(folder), folder / "tokens"
     (folder / "server.key").symlink_to(authority.sign("server"))
-    tokens.write_text("".join(f"{TOKEN}{client}\n" for client in A2A_CLIENTS | MCP_CLIENTS))
+    tokens.write_text("".join(f"{TOKEN}{client} {client}\n" for client in A2A_CLIENTS | MCP_CLIENTS))
 
     async with two_nodes(host()) as nodes, AsyncExitStack() as opened:
         opened.enter_context(patch("gossamer.mesh.extensions.mcp.progress.HEARTBEAT_S", 0.1))
@@ -279,7 +286,8 @@ async def test_java_clients_get_and_cancel_a_task(site: Site, runs: dict[str, An
 
 @pytest.mark.parametrize("client", [client for client in MCP_CLIENTS if client != "mcp-java-legacy"])
 async def test_mcp_clients_call_see_progress_answer_and_cancel(site: Site, runs: dict[str, Any], client: str) -> None:
-    received = RECEIVED | {"has_form": client in WITH_FORMS, "cancelled": ["ended", "ended"]}
+    task = "running" if client in ONLY_CLOSE else "ended"
+    received = RECEIVED | {"has_form": client in WITH_FORMS, "cancelled": ["ended", task]}
     assert await runs[client] == [received] * len(urls_for(site, client))
 
 
@@ -287,8 +295,8 @@ async def test_the_legacy_java_client_of_mcp_cancels_only_by_exiting(site: Site,
     """The manual warns of that. Otherwise it receives what the other clients do."""
     visits = await runs["mcp-java-legacy"]
     for visit in visits:
-        for key in visit.pop("abandoned"):
-            assert await site.node.call("ended", {"key": key}, timeout=NEVER_S) == "ended"
+        states = [await site.node.call("ended", {"key": key}, timeout=NEVER_S) for key in visit.pop("abandoned")]
+        assert states == ["ended", "running"]
     assert visits == [RECEIVED | {"states": ["running", "running"]}] * len(urls_for(site, "mcp-java-legacy"))
 
 
